@@ -5,6 +5,7 @@ from dataclasses import KW_ONLY, dataclass, replace
 
 from . import faults
 from .faults import Step, blip, gone, restart_leader, round_trip, sleep, starve, wait
+from .network import CLIENT_PORT, FEED_PORT, PEER_PORT
 
 # With one silent member, the longest time between two writes of a client that has another endpoint.
 FAILOVER_STALL = 2.5
@@ -92,6 +93,18 @@ def dropped_packets() -> Iterator[Cell]:
     yield Cell("mtu-follower", [faults.drop_large_packets("follower"), wait(25)], stall=5, cause=REPLICATION)
 
 
+def hung_proxies() -> Iterator[Cell]:
+    yield Cell("proxy-follower", [faults.hang_proxy(PEER_PORT, "follower"), wait(20)], client_stall=6)
+    yield Cell("proxy-leader", [faults.hang_proxy(PEER_PORT, "leader"), wait(20)], client_stall=6)
+    yield Cell("proxy-upstream", [faults.hang_proxy(FEED_PORT), wait(20)], client_stall=6)
+    yield Cell("proxy-clients", [faults.hang_proxy(CLIENT_PORT), wait(15)], silent_member=True)
+
+
+def slow_links() -> Iterator[Cell]:
+    for mbit in (5, 10, 50):
+        yield Cell(f"bandwidth-{mbit}", [faults.slow_transfer(mbit), wait(20)])
+
+
 def long_round_trips() -> Iterator[Cell]:
     def cause(ms: int) -> Cause:
         return ROUND_TRIP.required_if(ms >= 400)
@@ -162,7 +175,7 @@ def five_members(with_three: dict[str, Cell]) -> Iterator[Cell]:
 
 def matrix() -> dict[str, Cell]:
     cells = {"healthy": Cell("healthy", [wait(10)], stall=1, client_stall=2)}
-    for group in (silent_members, dropped_packets, long_round_trips, dns_failures, cpu_shortages, restarts):
+    for group in (silent_members, dropped_packets, hung_proxies, slow_links, long_round_trips, dns_failures, cpu_shortages, restarts):
         cells |= {cell.name: cell for cell in group()}
     return cells | {cell.name: cell for cell in five_members(cells)}
 

@@ -97,8 +97,8 @@ def flap(ensemble: Ensemble) -> None:
     ensemble.network.drop(lambda packet: ensemble.roles["leader"] in packet.hosts and (time.monotonic() - began) % 4 < 2)
 
 
-def forget_flows(ensemble: Ensemble) -> None:
-    """A firewall loses its state: open connections go silent, and new ones work."""
+def open_flows() -> Callable[[Packet], bool]:
+    """Matches the packets of the connections that are open now."""
     known = set()
 
     def is_forgotten(packet: Packet) -> bool:
@@ -107,7 +107,33 @@ def forget_flows(ensemble: Ensemble) -> None:
             known.add(flow)
         return flow not in known
 
-    ensemble.network.drop(is_forgotten)
+    return is_forgotten
+
+
+def forget_flows(ensemble: Ensemble) -> None:
+    """A firewall loses its state: open connections go silent, and new ones work."""
+    ensemble.network.drop(open_flows())
+
+
+def hang_proxy(port: int, role: Role | None = None) -> Step:
+    """A proxy in front of this port, of one member or of all, acknowledges the data of open connections but forwards nothing."""
+
+    def step(ensemble: Ensemble) -> None:
+        listeners = {(host, port) for host in ([ensemble.roles[role]] if role else ensemble.hosts.members)}
+        was_open = open_flows()
+        ensemble.network.swallow(lambda packet: not listeners.isdisjoint(zip(packet.hosts, packet.ports, strict=True)) and was_open(packet))
+
+    return step
+
+
+def slow_transfer(mbit: int) -> Step:
+    """Limits the bandwidth between the application's clients and the members, and starts a client that transfers 3 MB each way."""
+
+    def step(ensemble: Ensemble) -> None:
+        ensemble.network.bandwidth = (APPLICATION, mbit * 1e6)
+        ensemble.system.start_transfer()
+
+    return step
 
 
 def pause(role: Role, seconds: float) -> Step:

@@ -20,13 +20,17 @@ from pathlib import Path
 from deploy_checks.containers import enter
 from deploy_checks.tools import output
 
-from . import dns
+from . import dns, tcp
 
 # The host from which the ensemble is examined. Its packets are never delayed or dropped.
 OPERATOR = "ops"
 NAME_SERVERS = ("dns1", "dns2")
 SPARE_ADDRESS = "10.77.0.100"
+CLIENT_PORT = 7101
 PEER_PORT = 7201
+FEED_PORT = 7501
+# A link with limited bandwidth drops a packet that would wait for longer than this many seconds.
+QUEUE_SECONDS = 0.1
 
 TUNSETIFF = 0x400454CA
 IFF_TUN = 0x0001
@@ -62,6 +66,10 @@ class Network:
 
     def heal(self) -> None:
         self._drop_rules: list[Callable[[Packet], bool]] = []
+        self._swallow_rules: list[Callable[[Packet], bool]] = []
+        # If set, a host, and the bits per second that its connections to client ports share in each direction.
+        self.bandwidth: tuple[str, float] | None = None
+        self._free_at = {True: 0.0, False: 0.0}
         self.one_way_delay = 0.0
         # If set, only the packets of this host are delayed.
         self.distant_host: str | None = None
@@ -70,6 +78,10 @@ class Network:
 
     def drop(self, matches: Callable[[Packet], bool]) -> None:
         self._drop_rules.append(matches)
+
+    def swallow(self, matches: Callable[[Packet], bool]) -> None:
+        """Acknowledges the TCP packets that match, instead of forwarding them."""
+        self._swallow_rules.append(matches)
 
     def move(self, host: str, address: str) -> None:
         """Changes a host's address and its DNS record."""
@@ -105,8 +117,25 @@ class Network:
                 self._schedule(delay, source, dns.respond(data, self.addresses))
         elif OPERATOR in packet.hosts:
             self._schedule(0, target, data)
-        elif not any(matches(packet) for matches in self._drop_rules):
-            self._schedule(self.one_way_delay if self.distant_host in (None, *packet.hosts) else 0, target, data)
+        elif any(matches(packet) for matches in self._swallow_rules):
+            self._schedule(0, source, tcp.acknowledge(data))
+        elif not any(matches(packet) for matches in self._drop_rules) and (queued := self._transmit(packet)) is not None:
+            self._schedule(queued + (self.one_way_delay if self.distant_host in (None, *packet.hosts) else 0), target, data)
+
+    def _transmit(self, packet: Packet) -> float | None:
+        """Returns how long the limited bandwidth delays a packet, or None if the queue is full."""
+        # Another thread can heal the network.
+        bandwidth = self.bandwidth
+        if not bandwidth or CLIENT_PORT not in packet.ports or bandwidth[0] not in packet.hosts:
+            return 0
+        host, bits_per_second = bandwidth
+        is_upload = packet.source == host
+        now = time.monotonic()
+        delay = max(0, self._free_at[is_upload] - now) + 8 * packet.size / bits_per_second
+        if delay > QUEUE_SECONDS:
+            return None
+        self._free_at[is_upload] = now + delay
+        return delay
 
     def _schedule(self, delay: float, host: str, data: bytes) -> None:
         heapq.heappush(self._queue, (time.monotonic() + delay, next(self._sequence), host, data))

@@ -47,6 +47,10 @@ class System(ABC):
         """The member from which the observer replicates."""
         return None
 
+    def start_transfer(self) -> None:
+        """Starts a client of the kind `bulk`, if the system has one."""
+        return
+
     def check(self) -> str:
         return ""
 
@@ -104,6 +108,10 @@ class Quorate(System):
             self.hosts.start_clients(host, [MATRIX_CLIENT], TLS_ENV, kinds)
             self.hosts.start_clients(host, python, PYTHON_ENV, {"python": [""] * 4})
             self.hosts.start_clients(host, node, {}, {"node": [""] * 2})
+
+    def start_transfer(self) -> None:
+        members = self.hosts.each_member("https://{host}.test:7101")
+        self.hosts.start_clients(APPLICATION, [MATRIX_CLIENT], TLS_ENV, {"bulk": [f"{members}||0"]})
 
     def leader(self) -> str | None:
         found = re.search(r'"leader": ?(\d)', self._command("status", "-o", "json"))

@@ -100,6 +100,7 @@ def measure(cell: Cell, ensemble: Ensemble) -> Verdict:
     verdict.judge_stalls(began)
     verdict.judge_locks(began)
     verdict.judge_instances(began)
+    verdict.judge_transfer(healed)
     verdict.judge_quota()
     verdict.judge_diagnosis([line for line in hosts.warnings() if line not in unrelated_warnings])
     return verdict

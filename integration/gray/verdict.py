@@ -71,6 +71,15 @@ class Verdict:
             self.observations.append(f"instances dropped {len(dropped)}/{len(listed)}")
         self.expect("no instance dropped", not dropped)
 
+    def judge_transfer(self, healed: float) -> None:
+        if not any(client.kind == "bulk" for client in self.hosts.holders):
+            return
+        times = {event.kind: event.time for event in self.hosts.events("uploaded", "loaded") if event.time < healed}
+        moves = len(self.hosts.events("moved"))
+        outcome = f"loaded in {times['loaded'] - times['uploaded']:.1f} s" if "loaded" in times else "not loaded"
+        self.observations.append(f"{outcome} with {moves} moves")
+        self.expect("the transfer finishes without a move", "loaded" in times and not moves)
+
     def judge_quota(self) -> None:
         if periods := [cgroup.throttled_periods() for cgroup in self.ensemble.cgroups.values()]:
             self.observations.append(f"throttled {min(periods)} to {max(periods)} times")

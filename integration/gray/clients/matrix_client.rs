@@ -2,6 +2,7 @@
 //!
 //! Each argument is `NAME|ENDPOINTS|FALLBACK|WRITE_INTERVAL_MS`, and opens one session with the default settings. The
 //! session holds a lock, registers an instance and writes. If its name starts with `view`, it watches the instances instead.
+//! If it starts with `bulk`, the session holds a lock while it uploads 3 MB and loads them into a cache.
 
 use std::{
     collections::BTreeSet,
@@ -10,9 +11,10 @@ use std::{
 };
 
 use anyhow::{Result, bail};
+use futures_util::StreamExt as _;
 use quorate::Client;
 use quorate_recipes::{
-    Mutex,
+    Cache, Mutex,
     discovery::{Discovery, Instance, Registry},
 };
 use tokio::{task::JoinSet, time::sleep};
@@ -40,6 +42,10 @@ async fn session(argument: String) -> Result<()> {
     client.ready(Duration::from_secs(300)).await?;
     if name.starts_with("view") {
         return watch(&client, name).await;
+    }
+    if name.starts_with("bulk") {
+        tokio::try_join!(hold(&client, name), transfer(&client, name), report_moves(&client, name))?;
+        return Ok(());
     }
     let instance = Instance::builder("orders").id(name).address("orders.test").port(80);
     let _registration = Registry::spring(&client).register(instance).await?;
@@ -69,6 +75,27 @@ async fn write(client: &Client, name: &str, interval: Duration) -> Result<()> {
         }
         record(name, "wrote", size);
         sleep(interval).await;
+    }
+    Ok(())
+}
+
+async fn transfer(client: &Client, name: &str) -> Result<()> {
+    client.create("/bulk").await?;
+    for nth in 0..3 {
+        client.create(&format!("/bulk/{nth}")).data(vec![b'x'; 1_000_000]).await?;
+    }
+    record(name, "uploaded", "-");
+    let cache = Cache::new(client, "/bulk").await?;
+    record(name, "loaded", cache.snapshot().len());
+    Ok(())
+}
+
+async fn report_moves(client: &Client, name: &str) -> Result<()> {
+    let mut states = client.states();
+    while let Some(change) = states.next().await {
+        if !change.to.is_connected() {
+            record(name, "moved", format_args!("{:?}", change.reason));
+        }
     }
     Ok(())
 }
