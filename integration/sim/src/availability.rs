@@ -1,4 +1,5 @@
-//! Checks that the faults of the slow scenario cost no session, lock or instance, and that writes complete in time.
+//! Checks that the faults of the slow and links scenarios cost no session, lock or instance, and that writes complete in
+//! time.
 //!
 //! Each sidecar has a client with no other endpoint, one with a fallback, and the holder of an HTTP lock. Only a silent
 //! member lacks the two that cannot leave it. One more client knows all members by name, and an application blocks its
@@ -7,7 +8,11 @@
 use std::{cell::Cell, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use futures_util::{StreamExt, future::try_join_all, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    future::{OptionFuture, try_join_all},
+    stream::FuturesUnordered,
+};
 use quorate::Client;
 use quorate_integration::{admin, ensemble::Ensemble, eventually::SOON};
 use quorate_recipes::{
@@ -22,9 +27,11 @@ use tokio::{
 
 use crate::{
     fault::{Fault, Kind, Listener},
+    links::LinkClients,
     machine,
     members::{Members, socket},
     plan::Plan,
+    scenario::Scenario,
     trouble::Trouble,
     verdict::Report,
 };
@@ -40,7 +47,12 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     let silent = plan.faults.iter().find(is_silent).map(|fault| fault.host);
     let usable: Vec<u8> = members.ids().into_iter().filter(|id| Some(*id) != silent).collect();
     machine::change_delays(|delays| delays.local_ports = usable.iter().map(|id| Listener::Http.port(*id)).collect());
-    let clients = connect_all(&members, &usable).await?;
+    let mut clients = connect_all(&members, &usable).await?;
+    let writing = clients.len();
+    let links = if plan.scenario == Scenario::Links { Some(LinkClients::connect(plan, &members).await?) } else { None };
+    if let Some(LinkClients { renewing, bulk, .. }) = &links {
+        clients.extend([("renewing".to_owned(), renewing.clone()), ("bulk".to_owned(), bulk.clone())]);
+    }
     let view = Discovery::spring(&clients[0].1).service("orders").grace(Duration::ZERO).watch().await?;
     let writes = Cell::new(0);
     let first_term = members.status(1).await?.term;
@@ -48,18 +60,20 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
 
     let holders = try_join_all(clients.iter().map(|(name, client)| hold(name, client)));
     let http_holders = try_join_all(usable.iter().map(|id| hold_over_http(*id)));
-    let writers = try_join_all(clients.iter().map(|(name, client)| write(name, client, plan, &writes)));
+    let writers = try_join_all(clients[..writing].iter().map(|(name, client)| write(name, client, plan, &writes)));
     let faults = async {
         view.wait_for(clients.len(), SOON).await?;
         let blocked = hold_while_blocked(members.endpoints(), plan.trouble + LEASE / 2);
         // Vary the time of the faults relative to the heartbeats.
         sleep(Duration::from_millis(machine::random().u64(1_000..3_000))).await;
         let revision = view.revision();
-        let (_, busy) = &clients[machine::random().usize(..clients.len())];
+        let (_, busy) = &clients[machine::random().usize(..writing)];
         let stalls_disks = plan.faults.iter().any(|fault| matches!(fault.kind, Kind::HungDisk | Kind::SlowDisk(_)));
+        let link_clients = async { OptionFuture::from(links.as_ref().map(LinkClients::run)).await.transpose() };
+        let trouble = async { tokio::try_join!(biased; Trouble::new(plan).run(&mut members, None), link_clients) };
         tokio::select! {
             biased;
-            over = Trouble::new(plan).run(&mut members, None) => drop(over?),
+            over = trouble => drop(over?),
             () = keep_busy(busy), if stalls_disks => {}
         }
         // A lease can still expire after the faults.
@@ -76,7 +90,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
     let grants = (clients.len() + usable.len()) as u64;
     let terms = members.converged().await?.term;
     let breaks_connections = plan.faults.iter().any(|fault| {
-        matches!(fault.kind, Kind::Kill | Kind::NetworkDown)
+        matches!(fault.kind, Kind::Kill | Kind::NetworkDown | Kind::HungProxy(Listener::Peer))
             || (fault.kind == Kind::Pause && fault.lasts > plan.election_timeout)
     });
     if terms == first_term && !breaks_connections {

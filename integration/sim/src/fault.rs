@@ -57,6 +57,10 @@ pub(crate) enum Kind {
     ResetOne,
     /// The packets of one connection of the host are dropped.
     StallOne(Direction),
+    /// A proxy in front of one listening port acknowledges the data of the open connections, but forwards nothing.
+    HungProxy(Listener),
+    /// Each connection to one listening port carries this many Mbit/s.
+    Bandwidth(Listener, u64),
     /// All packets between all hosts are dropped.
     NetworkDown,
     /// Round trips between all hosts take this many more milliseconds.

@@ -1,8 +1,9 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
-/// Bugs in the product code, each at a call of `is_injected`. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 42] = [
+/// Bugs in the product code, each at a call of `is_injected` or, in the SDK, at a fail point. Each one violates a guarantee.
+pub const IN_THE_PRODUCT: [&str; 44] = [
     "abandon-slow-connections",
+    "abandon-slow-moves",
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
@@ -28,6 +29,7 @@ pub const IN_THE_PRODUCT: [&str; 42] = [
     "join-during-the-lease-wait",
     "keep-hung-replication",
     "keep-unreachable-leader",
+    "leave-a-slow-link",
     "leave-only-the-first-node",
     "let-an-empty-disk-vote",
     "no-memory-reserve",

@@ -27,6 +27,7 @@ mod hunt;
 pub mod injected;
 mod lease;
 mod level;
+mod links;
 mod liveness;
 mod members;
 mod memory;

@@ -72,7 +72,7 @@ impl Members {
     pub(crate) fn new(plan: &Plan) -> Self {
         let initial = (1..=plan.members).collect::<Vec<_>>();
         let observers = plan.observer_ids();
-        let dialed = if plan.scenario == Scenario::Slow { named } else { address };
+        let dialed = if matches!(plan.scenario, Scenario::Slow | Scenario::Links) { named } else { address };
         let member = |id| {
             let mut feed = Feed::new(address(Listener::Feed, id));
             feed.observers_max = 1;
@@ -103,7 +103,7 @@ impl Members {
             twin: None,
             serving,
             has_http: plan.has_http_locks,
-            has_sockets: matches!(plan.scenario, Scenario::Crash | Scenario::Slow),
+            has_sockets: matches!(plan.scenario, Scenario::Crash | Scenario::Slow | Scenario::Links),
             dialed,
             memory_limit: plan.has_little_memory().then_some(MemoryBudget::LIMIT_MIN),
             initial_level: plan.upgrade.initial_level(plan.scenario),

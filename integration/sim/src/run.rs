@@ -49,7 +49,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         None if plan.scenario == Scenario::Crash => crashes::run(plan, members).await,
         None if plan.scenario == Scenario::Disks => slow_disks::run(plan, members).await,
         None if plan.scenario == Scenario::Handover => handover::run(plan, members).await,
-        None if plan.scenario == Scenario::Slow => availability::run(plan, members).await,
+        None if matches!(plan.scenario, Scenario::Slow | Scenario::Links) => availability::run(plan, members).await,
         None => with_all_workloads(plan, members).await,
     }
 }

@@ -31,15 +31,18 @@ pub(crate) enum Scenario {
     Handover,
     /// Lasting delays and short outages with the default timeouts, under which no client may lose anything
     Slow,
+    /// Limited bandwidth, hung proxies or hung disks during a large transfer and a token renewal, checked like `slow`
+    Links,
     /// A member's address moves between two running processes, or the tree keeps forgetting its proposal stream
     Streams,
 }
 
 impl Scenario {
     /// The first ten seeds include every scenario except `Memory`, `Crash`,
-    /// `Disks`, `Handover`, `Slow`, `Streams` and `HttpRestart`.
+    /// `Disks`, `Handover`, `Slow`, `Links`, `Streams` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
+            10 | 12 if seed % 50 > 25 => Self::Links,
             0 | 5 | 10 => Self::Operations,
             4 | 8 | 12 => Self::Recovery,
             2 | 18 => Self::OneWay,

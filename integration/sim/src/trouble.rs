@@ -218,6 +218,10 @@ impl Trouble {
             Kind::SlowHandshakes(millis) => {
                 machine::change_delays(|delays| delays.handshake = Duration::from_millis(millis))
             }
+            Kind::HungProxy(listener) => machine::hang_connections(listener.port(id)),
+            Kind::Bandwidth(listener, mbit) => {
+                machine::change_delays(|delays| _ = delays.bandwidths.insert(listener.port(id), mbit * 1_000_000))
+            }
             Kind::Lookups(dns) => machine::set_dns(dns),
             Kind::Starved(millis) => drop(tokio::spawn(starve(host, millis, Instant::now() + fault.lasts))),
             Kind::Twin => members.start_twin(id),
@@ -276,6 +280,9 @@ impl Trouble {
             }
             Kind::RoundTrip(_) => machine::change_delays(|delays| delays.round_trip = Duration::ZERO),
             Kind::SlowHandshakes(_) => machine::change_delays(|delays| delays.handshake = Duration::ZERO),
+            Kind::Bandwidth(listener, _) => {
+                machine::change_delays(|delays| _ = delays.bandwidths.remove(&listener.port(id)))
+            }
             Kind::Lookups(_) => machine::set_dns(Dns::default()),
             Kind::Twin => members.kill_twin(),
             Kind::AddressMoved => machine::redirect(Listener::Peer.port(id), Listener::Peer.port(id)),

@@ -119,6 +119,24 @@ fn slow_and_hung_disks_lose_no_lock() {
 
 #[test]
 #[ignore = "second tier: long"]
+fn slow_links_hung_proxies_and_renewed_tokens_cost_nothing_unless_a_former_rule_applies() {
+    for (seed, bug, verdict) in [
+        ("9", "leave-a-slow-link", "left its server during a transfer"),
+        ("4", "abandon-slow-moves", "did not adopt its renewed token"),
+        ("1", "keep-hung-replication", "client pinned-2"),
+    ] {
+        let arguments = ["--scenario", "links", "--seed", seed, "--inject", bug];
+
+        let correct = simulate(&arguments[..4]);
+        let injected = simulate(&arguments);
+
+        assert!(correct.status.success(), "{}", text(&correct));
+        assert!(text(&injected).lines().last().is_some_and(|line| line.contains(verdict)), "{}", text(&injected));
+    }
+}
+
+#[test]
+#[ignore = "second tier: long"]
 fn early_handovers_violate_no_guarantee_and_coincide_with_every_event() {
     let output = simulate(&["--seeds", "12", "--scenario", "handover"]);
 
@@ -221,6 +239,9 @@ fn injected_bugs_are_found() {
         match bug {
             "ignore-the-session-lease" => arguments.extend(["--scenario", "http-lock"]),
             "join-during-the-lease-wait" => arguments.extend(["--scenario", "recovery"]),
+            "abandon-slow-moves" | "keep-hung-replication" | "leave-a-slow-link" => {
+                arguments.extend(["--scenario", "links"])
+            }
             _ => {}
         }
         let output = simulate(&arguments);

@@ -18,6 +18,7 @@ use crate::{
     advice::Diagnostic,
     clock::Clock,
     ensemble::{NotReady, Readiness},
+    injection::is_injected,
 };
 
 /// A client's request to open or resume a session.
@@ -202,7 +203,7 @@ impl Sessions {
             self.check_not_leaving(&request)?;
         }
         self.check_ready().await?;
-        if request.keeps_stream {
+        if request.keeps_stream && !is_injected("abandon-slow-moves") {
             // Giving up would not stop the write, which closes the client's working stream.
             let attached = self.try_attach(request, disconnect.clone(), permit);
             return disconnect.run_until_cancelled(attached).await.unwrap_or(Err(AttachError::Leaving));

@@ -334,6 +334,11 @@ pub fn set_dns(dns: Dns) {
     state().dns = dns;
 }
 
+/// From now on, a proxy acknowledges the data of the open connections to a port, but forwards nothing. New ones work.
+pub fn hang_connections(port: u16) {
+    state().network.hang(port);
+}
+
 /// Makes new connections to a port reach the listener of another one.
 pub fn redirect(port: u16, to: u16) {
     state().network.redirects.insert(port, to);

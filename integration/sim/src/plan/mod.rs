@@ -165,6 +165,7 @@ impl Plan {
             Scenario::Disks => plan.disks(random),
             Scenario::Handover => plan.handover(random),
             Scenario::Slow => plan.slow(random),
+            Scenario::Links => plan.links(random),
             Scenario::Streams => plan.streams(random),
         }
         let drifts = random.bool();

@@ -1,11 +1,16 @@
-//! The faults of the slow scenario. They stay within the limits that the guarantees state for the default settings.
+//! The faults of the slow and links scenarios. They stay within the limits that the guarantees state for the default
+//! settings.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 
 use super::{Plan, millis, pick};
-use crate::{fault::Kind, machine::Dns};
+use crate::{
+    fault::{Kind, Listener},
+    level::Upgrade,
+    machine::Dns,
+};
 
 /// The duration of a lasting condition, which outlasts a session timeout.
 const LASTING_MS: u64 = 16_000;
@@ -17,7 +22,7 @@ const RECOVERY_MS: u64 = 6_000;
 const FAILOVER_MS: u64 = 2_500;
 
 impl Plan {
-    pub(super) fn slow(&mut self, random: &mut Rng) {
+    fn use_default_timeouts(&mut self, random: &mut Rng) {
         self.observers = 1;
         self.has_http_locks = true;
         self.tick = Duration::from_secs(2);
@@ -27,6 +32,10 @@ impl Plan {
         self.segment_bytes = 2 << 20;
         self.rest = millis(300..900, random);
         self.trouble = Duration::from_millis(LASTING_MS);
+    }
+
+    pub(super) fn slow(&mut self, random: &mut Rng) {
+        self.use_default_timeouts(random);
         let write_ms_max = match random.u8(..12) {
             0 => self.add_lasting(Kind::RoundTrip(up_to(400, random))),
             1..4 => self.interrupt_a_slow_network(random),
@@ -43,10 +52,39 @@ impl Plan {
         }
     }
 
+    pub(super) fn links(&mut self, random: &mut Rng) {
+        self.use_default_timeouts(random);
+        // Tokens need a feature level.
+        self.upgrade = Upgrade::AtBootstrap;
+        let write_ms_max = match random.u8(..8) {
+            0..2 => self.add_to_members(0, Kind::Bandwidth(Listener::Client, pick(&[5, 5, 10, 50], random))),
+            2..5 => self.hang_a_peer_port(random),
+            5 => self.add_to_members(random.u64(..2_000), Kind::HungProxy(Listener::Feed)),
+            6 => {
+                self.add_to_members(random.u64(..2_000), Kind::HungProxy(Listener::Client));
+                FAILOVER_MS
+            }
+            _ => self.stall_all_disks(random),
+        };
+        self.write_time_max = Duration::from_millis(write_ms_max);
+    }
+
     // Each of the following methods returns the milliseconds that a write may take.
 
     fn add_lasting(&mut self, kind: Kind) -> u64 {
         self.add(0, 1, kind, LASTING_MS);
+        RECOVERY_MS
+    }
+
+    fn add_to_members(&mut self, at_ms: u64, kind: Kind) -> u64 {
+        for host in 1..=self.members {
+            self.add(at_ms, host, kind, LASTING_MS);
+        }
+        RECOVERY_MS
+    }
+
+    fn hang_a_peer_port(&mut self, random: &mut Rng) -> u64 {
+        self.add(random.u64(..2_000), random.u8(1..=self.members), Kind::HungProxy(Listener::Peer), LASTING_MS);
         RECOVERY_MS
     }
 

@@ -146,6 +146,8 @@ impl Link {
     /// and replies only until later requests have overtaken the heartbeat. It can wait for a backlog twice: before the
     /// server reads it, and before its reply arrives.
     fn check_progress(&self, stream: &mut Stream) -> bool {
+        #[cfg(feature = "failpoints")]
+        fail::fail_point!("leave-a-slow-link", |_| false);
         let is_active = stream.incoming.take_activity();
         let has_progressed = match stream.answered.take().zip(stream.silent_since) {
             Some((submitted, since)) => !self.has_passed(self.suspect_after + 2 * submitted.elapsed(), since),

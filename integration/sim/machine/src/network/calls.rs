@@ -218,6 +218,7 @@ unsafe extern "C" fn connect(fd: c_int, to: *const libc::sockaddr, length: libc:
         flows: Default::default(),
         blocked_since: None,
         is_silent: false,
+        is_hung: false,
     };
     link.apply(&network.filter, now);
     network.links.insert(id, link);

@@ -1,4 +1,4 @@
-//! Simulated TCP connections, with latency, dropped packets and resets.
+//! Simulated TCP connections, with latency, limited bandwidth, dropped packets, hung proxies and resets.
 //!
 //! A socket is one end of a Unix socket pair. This module holds the other end, and delivers what is written to it to the peer after
 //! a random latency. All hosts share one IP address, so the port identifies the host.
@@ -32,6 +32,8 @@ pub struct Delays {
     pub handshake: Duration,
     /// The ports whose callers count as being on the same host.
     pub local_ports: Vec<u16>,
+    /// By listening port, the bits per second of each connection in each direction.
+    pub bandwidths: BTreeMap<u16, u64>,
 }
 
 pub(super) struct Network {
@@ -115,6 +117,8 @@ struct Link {
     blocked_since: Option<u64>,
     /// One end has lost power, and the other has not noticed.
     is_silent: bool,
+    /// A proxy acknowledges and discards all packets, so neither kernel times out.
+    is_hung: bool,
 }
 
 struct Side {
@@ -220,6 +224,14 @@ impl Network {
         for link in self.links.values_mut().filter(|link| link.side_of(host).is_some()) {
             link.is_stalled = [false; 2];
             link.apply(&self.filter, now);
+        }
+    }
+
+    /// Makes the open connections to a port hang for good.
+    pub(super) fn hang(&mut self, port: u16) {
+        for link in self.links.values_mut().filter(|link| link.is_open() && link.route.port == port) {
+            link.is_hung = true;
+            link.flows = Default::default();
         }
     }
 
@@ -337,8 +349,12 @@ impl Network {
             _ => self.delays.round_trip / 2,
         };
         let due = self.arrival(id, side, now + delay.as_nanos() as u64);
-        if let Some(link) = self.links.get_mut(&id) {
-            link.flows[side].push_back((due, packet));
+        if let Some(link) = self.links.get_mut(&id).filter(|link| !link.is_hung) {
+            let transmission = match (&packet, self.delays.bandwidths.get(&link.route.port)) {
+                (Packet::Bytes(bytes), Some(bits_per_second)) => bytes.len() as u64 * 8_000_000_000 / bits_per_second,
+                _ => 0,
+            };
+            link.flows[side].push_back((due + transmission, packet));
         }
     }
 
