@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate::{Client, SessionState};
 use quorate_proto::v1::EventKind;
 use quorate_sidecar::testing::TestEnsemble;
+use tempfile::NamedTempFile;
 use tonic::Status;
 
 use crate::peer::{Conn, Peer, eventually, soon};
@@ -145,5 +146,49 @@ async fn client_leaves_a_server_that_sends_events_but_answers_no_heartbeats() {
     tokio::select! {
         () = notify => unreachable!(),
         new = peer.stream() => assert!(new.attach.resume.is_some()),
+    }
+}
+
+/// Opens a session and renews its token. Returns the old stream and the pending move.
+async fn renewing(peer: &mut Peer, file: &NamedTempFile, timeout: Duration) -> (Client, Conn, Conn) {
+    std::fs::write(file, "old").unwrap();
+    peer.pass_probes();
+    let (client, old) = peer.opened(peer.client().token_file(file.path()).session_timeout(timeout)).await;
+    std::fs::write(file, "new").unwrap();
+    let new = peer.stream().await;
+    assert!(new.attach.keeps_stream);
+    (client, old, new)
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn move_to_a_renewed_token_may_take_longer_than_a_lease() {
+    let timeout = Duration::from_secs(6);
+    let mut peer = Peer::start().await;
+    let file = NamedTempFile::new().unwrap();
+    let (client, _old, mut new) = renewing(&mut peer, &file, timeout).await;
+
+    peer.assert_no_stream(timeout).await;
+    new.attached(1).await;
+
+    peer.assert_no_stream(timeout / 4).await;
+    tokio::select! {
+        result = client.set("/a", "x").into_future() => panic!("{result:?}"),
+        (number, _) = new.write() => assert_eq!(number, 1),
+    }
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn pending_move_to_a_renewed_token_does_not_keep_a_client_with_a_silent_server() {
+    let mut peer = Peer::start().await;
+    let file = NamedTempFile::new().unwrap();
+    let (client, old, _pending) = renewing(&mut peer, &file, HOUR).await;
+
+    old.mute(true);
+
+    tokio::select! {
+        result = client.set("/a", "x").into_future() => panic!("{result:?}"),
+        rescue = peer.stream() => assert!(!rescue.attach.keeps_stream),
     }
 }
