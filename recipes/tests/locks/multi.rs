@@ -155,7 +155,7 @@ async fn callers_of_one_and_of_several_keys_neither_deadlock_nor_starve_nor_over
             let mut random = fastrand::Rng::with_seed(seed * 100 + number as u64);
             let locks = Locks::new(&clients[number / 4], "/locks").unwrap();
             for _ in 0..15 {
-                let count = if number % 4 == 0 { 1 } else { random.usize(2..=KEYS) };
+                let count = if number.is_multiple_of(4) { 1 } else { random.usize(2..=KEYS) };
                 let mut keys = random.choose_multiple(0..KEYS, count);
                 let time = Duration::from_millis(random.u64(..3));
                 if number % 4 == 1 {
