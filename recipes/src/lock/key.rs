@@ -26,7 +26,8 @@ impl Keys {
     /// Locks all of these keys, or none. Their order and duplicates do not matter, and two calls cannot deadlock. One
     /// wait covers all of them. Without any key, the work is [rejected](super::LockError::Rejected).
     ///
-    /// Free keys take one round trip together. [`lock_all`](super::lock_all) describes the order for busy keys, and the limit.
+    /// Free keys take one round trip together, unless the wait is zero. [`lock_all`](super::lock_all) describes the order
+    /// for busy keys, and the limit.
     pub fn all(keys: impl IntoIterator<Item = impl Display>) -> Self {
         Self(keys.into_iter().map(|key| key.to_string()).collect())
     }

@@ -29,9 +29,10 @@ use crate::{
 /// # }
 /// ```
 ///
-/// The mutexes are requested together, so free ones take one round trip. If some are busy, the request waits for them in
-/// the byte order of their paths, and meanwhile holds only the earlier ones. Two calls therefore cannot deadlock. Pass at
-/// most 1,000 mutexes, which is what a session sends without waiting for replies.
+/// The mutexes are requested together, so up to 1,000 take one round trip if all are free. From the first busy one on, the
+/// request acquires them one at a time, in the byte order of their paths, and waits while it holds only the earlier ones.
+/// Two calls therefore cannot deadlock. The timeout must allow a round trip for each of those mutexes. With a timeout of
+/// zero, that applies to all of them, as in [`try_lock_all`].
 ///
 /// A path that occurs twice is acquired once. A timeout applies to the whole request, and a request that fails
 /// releases what it has acquired. If a lock is lost while the request waits for a later one, the request starts over.
@@ -50,6 +51,9 @@ pub(super) fn request_all<'a, G: 'static>(
 }
 
 /// Like [`lock_all`], but returns `None` if any of the mutexes has a holder or a waiter.
+///
+/// It tries them one at a time, so that two overlapping calls cannot make each other fail. All of these round trips must
+/// fit into the time limit of [`Mutex::try_lock`].
 ///
 /// # Errors
 ///

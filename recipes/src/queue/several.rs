@@ -1,4 +1,4 @@
-//! Acquires several mutexes, with one round trip if they are free.
+//! Acquires several mutexes, with one round trip if they are free and the request may wait.
 //!
 //! The queues are sorted, and a request waits in one of them only while it holds all earlier ones and has left all later
 //! ones. Requests therefore cannot deadlock, not even with clients that acquire in the same order one at a time.
@@ -28,7 +28,8 @@ pub(crate) async fn acquire_all(
 async fn wait_for_all(queues: &[WaitQueue], request: &Request, listeners: &mut Listeners) -> Result<Vec<OwnedHold>> {
     let mut holds = Vec::new();
     loop {
-        let waiting = join_together(queues, request, &mut holds).await?;
+        // Only at the start. Joining the later queues after each busy one would take a quadratic number of writes.
+        let waiting = if holds.is_empty() { join_together(queues, request, &mut holds).await? } else { None };
         let held: Vec<_> = holds.iter().map(|hold| hold.handle()).collect();
         let next = async {
             let Some(queue) = queues.get(held.len()) else { return Ok(None) };
@@ -50,15 +51,14 @@ async fn wait_for_all(queues: &[WaitQueue], request: &Request, listeners: &mut L
     }
 }
 
-/// Joins all queues that follow those of `holds`, and adds holds up to the first queue that is not free. Returns the entry
-/// in that one, which keeps its position, and leaves the later ones.
+/// Joins all queues, and adds holds up to the first queue that is not free. Returns the entry in that one, which keeps
+/// its position, and leaves the later ones.
 async fn join_together(queues: &[WaitQueue], request: &Request, holds: &mut Vec<OwnedHold>) -> Result<Option<Entry>> {
     let client = queues[0].client();
-    let rest = &queues[holds.len()..];
     let began = client.clock().now();
-    let joined = client.pipeline(join_all(rest.iter().map(|queue| queue.try_enter(request))));
+    let joined = client.pipeline(join_all(queues.iter().map(|queue| queue.try_enter(request))));
     let joined = shutdown(client).run_until_cancelled(joined).await.ok_or(quorate::Error::Closed)?;
-    for (queue, entry) in rest.iter().zip(joined) {
+    for (queue, entry) in queues.iter().zip(joined) {
         match entry {
             Ok(Some(entry)) if entry.is_granted() => holds.push(queue.hold(entry, began)),
             Ok(entry) => return Ok(entry),
@@ -69,12 +69,13 @@ async fn join_together(queues: &[WaitQueue], request: &Request, holds: &mut Vec<
     Ok(None)
 }
 
-/// The first mutex is tried alone. Otherwise, two requests for the same mutexes could each get some, and both would fail.
+/// Tries one mutex at a time. A request that took a mutex after a busy one could make the holder of the busy one fail too,
+/// and neither would do the work.
 async fn try_all(queues: &[WaitQueue], data: Bytes) -> Result<Option<Vec<OwnedHold>>> {
-    let Some(first) = try_one(&queues[0], &data).await? else { return Ok(None) };
-    let mut holds = vec![first];
-    for tried in queues[0].client().pipeline(join_all(queues[1..].iter().map(|queue| try_one(queue, &data)))).await {
-        holds.extend(tried?);
+    let mut holds = Vec::new();
+    for queue in queues {
+        let Some(hold) = acquire(queue, data.clone(), WaitMode::Once, &mut Listeners::default()).await? else { break };
+        holds.push(hold);
     }
     if holds.len() == queues.len() && holds.iter().all(|hold| hold.is_held()) {
         return Ok(Some(holds));
@@ -82,8 +83,4 @@ async fn try_all(queues: &[WaitQueue], data: Bytes) -> Result<Option<Vec<OwnedHo
     // Wait, so that the caller's next attempt does not find its own nodes. The janitor retries failures.
     join_all(holds.iter().map(|hold| hold.release())).await;
     Ok(None)
-}
-
-async fn try_one(queue: &WaitQueue, data: &Bytes) -> Result<Option<OwnedHold>> {
-    acquire(queue, data.clone(), WaitMode::Once, &mut Listeners::default()).await
 }

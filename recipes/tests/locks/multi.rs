@@ -8,7 +8,7 @@ use quorate_recipes::{Error, Keys, Locks, LostReason, Mutex, lock::WaitEvent, lo
 
 use super::support::{
     PATIENCE, Waiter, assert_queue_is_empty, client, distant_client, ensemble_at_level, entries, eventually, expire,
-    in_time, patient_ensemble,
+    in_time, patient_ensemble, zxid,
 };
 
 fn mutexes(client: &Client) -> [Mutex; 2] {
@@ -103,11 +103,12 @@ async fn free_keys_are_requested_before_the_first_reply() {
 
 #[tokio::test]
 async fn documented_number_of_keys_is_granted_and_fences_a_write() {
-    for (level, wait) in [(6, PATIENCE), (7, PATIENCE), (7, Duration::ZERO)] {
+    // Without a wait, each key takes a round trip, and all of them must fit into the time for the ensemble's reply.
+    for (level, wait, keys) in [(6, PATIENCE, 1000), (7, PATIENCE, 1000), (7, Duration::ZERO, 10)] {
         let ensemble = ensemble_at_level(level).await;
         let locks = Locks::new(&client(&ensemble).await, "/locks").unwrap().wait(wait).run_within(PATIENCE);
 
-        let work = locks.run(Keys::all(0..1000), async |lock| anyhow::Ok(lock.fenced().create("/done", "").await?));
+        let work = locks.run(Keys::all(0..keys), async |lock| anyhow::Ok(lock.fenced().create("/done", "").await?));
 
         in_time(work).await.unwrap();
     }
@@ -130,6 +131,60 @@ async fn request_keeps_its_position_at_a_busy_key_and_leaves_the_later_ones() {
     let (guard, _) = all.granted().await;
     guard.verify().await.unwrap();
     assert!(!later.task.is_finished());
+}
+
+/// The holder of `b` may be about to try `c`, and both calls would then fail.
+#[tokio::test]
+async fn call_without_a_wait_requests_no_key_after_a_busy_one() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = Locks::new(&client, "/locks").unwrap();
+    let [a, b, c] = ["a", "b", "c"].map(|key| locks.mutex(key));
+    let _held = b.lock().await.unwrap();
+    client.create(c.path()).await.unwrap();
+
+    assert!(try_lock_all([&a, &b, &c]).await.unwrap().is_none());
+
+    assert_eq!(client.exists(c.path()).await.unwrap().unwrap().cversion, 0);
+}
+
+#[tokio::test]
+async fn one_of_two_overlapping_calls_without_a_wait_succeeds() {
+    let ensemble = patient_ensemble(1).await;
+    let (one, _link, _proxy) = distant_client(&ensemble, Duration::from_millis(40)).await;
+    let (other, _link, _proxy) = distant_client(&ensemble, Duration::from_millis(40)).await;
+
+    for round in 0..10 {
+        let mutex = |client, key| Mutex::new(client, format!("/locks/{round}{key}")).unwrap();
+        let three = ["a", "b", "c"].map(|key| mutex(&one, key));
+        let two = ["b", "c"].map(|key| mutex(&other, key));
+
+        let (three, two) = tokio::try_join!(try_lock_all(&three), try_lock_all(&two)).unwrap();
+
+        assert_ne!(three.is_some(), two.is_some(), "round {round}");
+    }
+}
+
+#[tokio::test]
+async fn writes_are_linear_in_the_number_of_busy_keys() {
+    const KEYS: u64 = 20;
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mutexes: Vec<_> = (0..KEYS).map(|key| Mutex::new(&client, format!("/locks/{key:02}")).unwrap()).collect();
+    let holders = join_all(mutexes.iter().map(|mutex| mutex.lock().into_future())).await;
+    let before = zxid(&ensemble);
+
+    let mut all = Waiter::of(lock_all(&mutexes)).await;
+    for holder in holders {
+        holder.unwrap().release().await.unwrap();
+        // The request is queued at the next key, or has finished.
+        in_time(all.events.recv()).await;
+    }
+    let _guard = all.granted().await;
+
+    // For each key, the request joins, leaves and joins again, and the holder releases.
+    let writes = zxid(&ensemble) - before;
+    assert!(writes <= 4 * KEYS, "{writes} writes");
 }
 
 /// Every caller must finish all of its rounds without a time limit, so a deadlock or starvation fails the test.
