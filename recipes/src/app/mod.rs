@@ -60,14 +60,14 @@
 //! 1. The service becomes not ready and out of service, and [`Running::leaving`] is cancelled.
 //! 2. It keeps serving for [`App::drain_for`], because callers need time to notice.
 //! 3. [`Running::stopping`] completes. The server stops accepting requests and has [`App::stop_within`] to finish those
-//!    in flight. If its workers have runtimes of their own, as in actix-web, up to two thirds of that time are first
-//!    spent waiting for a moment without work under a lock or a role. Work that they start from then on runs on the
-//!    client's threads, which outlast them.
+//!    in flight. If its workers have runtimes of their own, as in actix-web, that time is first spent waiting for
+//!    the work that they have started under a lock or a role. Work that they start from then on moves to a separate
+//!    runtime, which outlasts them, and delays this step by at most two thirds of the time.
 //! 4. The instance is deregistered and the client is closed, within nine seconds in total. If several `App`s share
 //!    a client, the last one closes it.
 //!
-//! With the defaults, this takes at most 29 seconds, and Kubernetes allows 30. A second signal exits the process
-//! immediately.
+//! With the defaults, this takes at most 29 seconds, and Kubernetes allows 30. Work that is dropped at the deadline adds
+//! its [release delay](crate::Locks::release_delay). A second signal exits the process immediately.
 //!
 //! Run jobs and other background work with [`Running::spawn`], and elections with [`Running::spawn_while_ready`]. The work
 //! is asked to stop in the first step, and is awaited like a request in flight. So is the work of

@@ -45,8 +45,7 @@ impl Shutdown<'_> {
         if result.is_none() {
             result = tokio::select! {
                 biased;
-                // Moved work counts too, because it may have taken a worker's connection from a pool.
-                _ = client.within(stop_within / 3 * 2, work.of_workers.wait()) => None,
+                _ = client.within(stop_within, self.finish_work_of_workers()) => None,
                 result = &mut server => Some(result),
             };
         }
@@ -66,6 +65,15 @@ impl Shutdown<'_> {
             ((), None) => self.close(deadline).await,
         }
         result
+    }
+
+    /// Waits for the work that the server would drop with its workers, and then for a moment without later work, which may
+    /// have taken a worker's connection from a pool. That moment may never come, so the requests keep a third of the time.
+    async fn finish_work_of_workers(&self) {
+        let late_deadline = self.client.sleep(self.running.stop_within() / 3 * 2);
+        self.work.of_workers.wait().await;
+        self.work.late.close();
+        select(pin!(self.work.late.wait()), pin!(late_deadline)).await;
     }
 
     async fn finish_requests<S: Future>(&self, server: S, within: Duration) -> Option<S::Output> {

@@ -22,7 +22,7 @@ use super::Leadership;
 use crate::{
     discovery::{CANDIDACIES, Role, Target},
     request::RequestRecord,
-    task::{Code, Tasks},
+    task::{Code, Tasks, TrackedWork},
 };
 
 /// The size above which a list of roles is not published.
@@ -173,15 +173,18 @@ impl Roles {
                 return Err(error(role.into()).into());
             };
             RequestRecord::add_work(request.as_ref());
-            let task = Tasks::of(&client).apps.spawn(&client, |tracked| {
+            let task = {
+                let tasks = Tasks::of(&client);
+                let TrackedWork { tokens, placement } = tasks.apps.track();
+                let _runtime = tasks.apps.enter(placement);
                 let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
                 let task = async move {
                     let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;
-                    drop((term, counted, tracked));
+                    drop((term, counted, tokens));
                     result?.ok()
                 };
-                client.spawn(task.in_current_span())
-            });
+                client.spawn(placement.wrap(Box::pin(task.in_current_span())))
+            };
             match task.await {
                 Ok(Some(result)) => result,
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),

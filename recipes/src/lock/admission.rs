@@ -17,7 +17,7 @@ use crate::{
     error_class::is_over_limit,
     queue::{Deadline, Waited},
     request::RequestRecord,
-    task::{Attempt, Ended, StopPolicy, Supervisor},
+    task::{Attempt, Ended, Placement, StopPolicy, Supervisor, TrackedWork},
 };
 
 /// With a wait of zero, how long a result waits for the release, which then continues in the background.
@@ -45,6 +45,7 @@ pub(super) struct Admitted {
     pub(super) guard: SharedGuard,
     pub(super) attempt: Attempt,
     pub(super) scope: Scope,
+    pub(super) placement: Placement,
 }
 
 /// The pieces of work that enclose the current code, outermost first.
@@ -70,6 +71,9 @@ impl Admission {
         let locked = self.lock(&enclosing).await;
         self.record_acquisition(locked.as_ref().err());
         let guard = locked?;
+        let TrackedWork { tokens, placement } = self.supervisor.apps().track();
+        // In the guard, because the work may pass a clone to a task that outlasts it.
+        let guard = guard.counted(tokens).share();
         RequestRecord::add_work(self.request.as_ref());
         let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
         let outer_holds = enclosing.iter().map(|outer| outer.guard.handle()).collect();
@@ -83,7 +87,7 @@ impl Admission {
             consequence: "is not retried",
             ..Attempt::default()
         };
-        Ok(Admitted { guard, attempt, scope: Scope(enclosing) })
+        Ok(Admitted { guard, attempt, scope: Scope(enclosing), placement })
     }
 
     /// Succeeds if the work has returned, whatever its result.
@@ -108,7 +112,7 @@ impl Admission {
     }
 
     /// Acquires the locks, and registers the work so that a shutdown waits for it.
-    async fn lock(&self, enclosing: &[Enclosing]) -> Result<SharedGuard, LockError> {
+    async fn lock(&self, enclosing: &[Enclosing]) -> Result<LockGuard, LockError> {
         for Enclosing { guard, .. } in enclosing {
             if guard.client().same_scope(&self.client)
                 && let Some(held) = self.mutexes.iter().find(|mutex| guard.token_of(mutex).is_some())
@@ -122,7 +126,7 @@ impl Admission {
         let in_flight = locked_work(&self.client).token();
         let error = match acquired {
             _ if is_closing() => quorate::Error::Closed.into(),
-            Ok(Waited::Granted(guard)) => return Ok(guard.counted(in_flight).share()),
+            Ok(Waited::Granted(guard)) => return Ok(guard.counted([in_flight])),
             Ok(Waited::Busy) => return Err(LockError::busy(self.path(), self.wait)),
             Ok(Waited::Unavailable(after)) => Error::timeout_in_outage(&self.path(), after),
             Ok(Waited::LeaseWait) => Error::LeaseWait { path: self.path() },

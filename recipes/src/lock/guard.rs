@@ -39,8 +39,8 @@ impl LockGuard {
     }
 
     /// Keeps `work` for as long as the guard exists.
-    pub(super) fn counted(mut self, work: TaskTrackerToken) -> Self {
-        self.held.work = Some(work);
+    pub(super) fn counted(mut self, work: impl IntoIterator<Item = TaskTrackerToken>) -> Self {
+        self.held.work.extend(work);
         self
     }
 

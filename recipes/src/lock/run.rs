@@ -200,8 +200,8 @@ impl Locks {
     ///
     /// If the future is dropped during the wait, it leaves the queue and the work does not start. If it is dropped
     /// later, the work continues under its lock, and an error that it returns is logged. If the future is not polled,
-    /// as in a buffered stream, it still leaves the queue shortly after the wait. Its next poll then takes the lock only
-    /// if that is free.
+    /// as in a buffered stream, it still leaves the queue shortly after the wait, or after 3 s if that is longer. Its next
+    /// poll then takes the lock only if that is free.
     pub fn run<'a, W, Fut, T, E>(&self, key: impl Into<Keys>, work: W) -> BoxFuture<'a, Result<T, E>>
     where
         W: FnOnce(SharedGuard) -> Fut + Send + 'a,
@@ -211,7 +211,7 @@ impl Locks {
     {
         let admission = self.admission(key.into());
         Box::pin(async move {
-            let Admitted { guard, attempt, scope } = admission.admit().await?;
+            let Admitted { guard, attempt, scope, placement } = admission.admit().await?;
             let hold = guard.handle();
             let (sender, mut receiver) = oneshot::channel();
             let mut unclaimed = Unclaimed { result: None, hold: guard.handle() };
@@ -222,11 +222,13 @@ impl Locks {
                 outcome
             };
             // The task drops the last clone of the guard, which queues the release, before it finishes.
-            let task = admission.supervisor.apps().spawn(&admission.client, |tracked| {
+            let task = {
+                let _runtime = admission.supervisor.apps().enter(placement);
                 let attempt = Attempt { runtime: application_runtime(&admission.client), ..attempt };
-                let kept = (scope.clone(), tracked);
-                admission.supervisor.spawn(attempt, kept, || scope.around(work(guard).map(deliver)).boxed())
-            });
+                let kept = scope.clone();
+                let start = || placement.wrap(scope.around(work(guard).map(deliver)).boxed());
+                admission.supervisor.spawn(attempt, kept, start)
+            };
             admission.finish(&hold, task.await.unwrap_or(Ended::Aborted)).await?;
             let result = receiver.try_recv().ok().and_then(|mut unclaimed| unclaimed.result.take());
             result.expect("finished work has delivered its result")
@@ -269,11 +271,11 @@ impl Locks {
     {
         let admission = self.admission(key.into());
         async move {
-            let Admitted { guard, attempt, scope } = admission.admit().boxed().await?;
+            let Admitted { guard, attempt, scope, .. } = admission.admit().boxed().await?;
             let hold = guard.handle();
             let mut result = None;
             let attempt = Attempt { runtime: Handle::try_current().ok(), ..attempt };
-            let kept = (scope.clone(), admission.supervisor.apps().track());
+            let kept = scope.clone();
             let code = Box::pin(scope.around(async {
                 let returned = work(guard).await;
                 outcome(&hold, result.insert(returned))

@@ -146,8 +146,8 @@ enum Succession {
 #[derive(Debug)]
 pub(crate) struct OwnedHold {
     hold: Hold,
-    /// Makes closing the client wait until the hold is no longer owned.
-    pub(crate) work: Option<TaskTrackerToken>,
+    /// Makes a shutdown wait until the hold is no longer owned.
+    pub(crate) work: Vec<TaskTrackerToken>,
     _monitor: Deferred,
     /// Keeps the client open while the hold is owned. The task and other handles do not.
     _client: Client,
@@ -200,7 +200,7 @@ impl Hold {
         let monitored = hold.handle();
         let start = move || monitored.client().spawn_keeper(monitor(monitored.handle(), entry.limit));
         let task = spawn_deferred(&client, start);
-        OwnedHold { hold, work: None, _monitor: task, _client: client }
+        OwnedHold { hold, work: Vec::new(), _monitor: task, _client: client }
     }
 
     /// Makes this hold stand for `others` of the same session too. It is then lost when one of them is, reports their

@@ -1,19 +1,29 @@
 //! The running [`App`](crate::App)s of a client, and the work that requests have started on each runtime.
 //!
 //! Work runs on the runtime of its caller. A server such as actix-web drops the runtimes of its workers when it stops, so
-//! an `App` first waits for their work. Work that starts from then on runs on the client's threads instead, which the
-//! application can neither drop nor block.
+//! an `App` first waits for their work. Work that starts from then on moves to a runtime that outlasts them. It cannot use
+//! the runtime of the `App`, which may be blocked by its caller, or that of the client, whose heartbeats it could block.
 
-use std::sync::{Arc, Weak};
+use std::{
+    future::poll_fn,
+    sync::{Arc, OnceLock, Weak},
+};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate::{Client, internal::timer_runtime};
-use tokio::runtime::{self, Handle};
+use tokio::{
+    runtime::{self, Builder, EnterGuard, Handle, Runtime, RuntimeFlavor},
+    task::block_in_place,
+};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 /// The `App`s that use one client.
 #[derive(Debug, Default)]
-pub(crate) struct Apps(Mutex<Vec<Weak<AppWork>>>);
+pub(crate) struct Apps {
+    running: Mutex<Vec<Weak<AppWork>>>,
+    /// Starts with the first moved work. It is `None` if that has failed.
+    for_moved_work: OnceLock<Option<Runtime>>,
+}
 
 /// The work that one `App` waits for. Dropping this removes the `App` from its list.
 #[derive(Debug)]
@@ -23,49 +33,99 @@ pub(crate) struct AppWork {
     pub(crate) own: TaskTracker,
     /// The work of callers on other runtimes. It is closed when the server is about to stop.
     pub(crate) of_workers: TaskTracker,
+    /// The work that those callers start from then on.
+    pub(crate) late: TaskTracker,
 }
 
-/// Makes every `App` wait for one piece of work, until this is dropped.
-#[derive(Debug, Default)]
+/// One piece of work that is about to start.
+#[derive(Debug)]
 pub(crate) struct TrackedWork {
-    tokens: Vec<TaskTrackerToken>,
-    is_runtime_stopping: bool,
+    /// Every `App` waits until these are dropped.
+    pub(crate) tokens: Vec<TaskTrackerToken>,
+    pub(crate) placement: Placement,
+}
+
+/// Where work runs if it is spawned.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Placement {
+    Caller,
+    /// The caller's runtime is about to be dropped.
+    Moved,
 }
 
 impl Apps {
     /// Adds an `App` that runs on the current runtime.
     pub(crate) fn add(&self) -> Arc<AppWork> {
         let runtime = Handle::current().id();
-        let app = Arc::new(AppWork { runtime, own: TaskTracker::new(), of_workers: TaskTracker::new() });
-        self.0.lock().push(Arc::downgrade(&app));
+        let app = Arc::new(AppWork {
+            runtime,
+            own: TaskTracker::new(),
+            of_workers: TaskTracker::new(),
+            late: TaskTracker::new(),
+        });
+        self.running.lock().push(Arc::downgrade(&app));
         app
     }
 
     /// Removes an `App`, and returns whether it was the last one.
     pub(crate) fn remove(&self, app: &Arc<AppWork>) -> bool {
-        let mut apps = self.0.lock();
+        let mut apps = self.running.lock();
         apps.retain(|other| other.upgrade().is_some_and(|other| !Arc::ptr_eq(&other, app)));
         apps.is_empty()
     }
 
     /// Tracks work that starts on the current runtime.
     pub(crate) fn track(&self) -> TrackedWork {
-        let mut work = TrackedWork::default();
-        for app in self.0.lock().iter().filter_map(Weak::upgrade) {
-            if Handle::try_current().is_ok_and(|current| current.id() != app.runtime) {
-                work.tokens.push(app.of_workers.token());
-                work.is_runtime_stopping |= app.of_workers.is_closed();
-            } else {
-                work.tokens.push(app.own.token());
+        let mut work = TrackedWork { tokens: Vec::new(), placement: Placement::Caller };
+        for app in self.running.lock().iter().filter_map(Weak::upgrade) {
+            let is_worker = Handle::try_current().is_ok_and(|current| current.id() != app.runtime);
+            // Before the check, so that an `App` which closes the tracker in between still waits.
+            let mut token = if is_worker { app.of_workers.token() } else { app.own.token() };
+            if is_worker && app.of_workers.is_closed() {
+                token = app.late.token();
+                work.placement = Placement::Moved;
             }
+            work.tokens.push(token);
         }
         work
     }
 
-    /// Tracks work, and calls `spawn` in the context of the runtime on which [`Client::spawn`] should start it.
-    pub(crate) fn spawn<T>(&self, client: &Client, spawn: impl FnOnce(TrackedWork) -> T) -> T {
-        let work = self.track();
-        let _moved = work.is_runtime_stopping.then(|| timer_runtime(client).enter());
-        spawn(work)
+    /// Enters the runtime on which [`Client::spawn`](quorate::Client::spawn) should start work with this placement.
+    pub(crate) fn enter(&self, placement: Placement) -> Option<EnterGuard<'_>> {
+        match placement {
+            Placement::Caller => None,
+            Placement::Moved => self.for_moved_work.get_or_init(start_runtime).as_ref().map(Runtime::enter),
+        }
     }
+}
+
+impl Drop for Apps {
+    fn drop(&mut self) {
+        // Dropping a runtime blocks, which panics in asynchronous code.
+        if let Some(runtime) = self.for_moved_work.take().flatten() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Placement {
+    /// Lets moved work block its thread, because synchronous code in it may wait for other moved work.
+    pub(crate) fn wrap<'a, T: 'a>(self, mut work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+        match self {
+            Self::Caller => work,
+            Self::Moved => Box::pin(poll_fn(move |cx| match Handle::current().runtime_flavor() {
+                RuntimeFlavor::MultiThread => block_in_place(|| work.as_mut().poll(cx)),
+                // A runtime that was passed to the client takes precedence, and may have a single thread.
+                _ => work.as_mut().poll(cx),
+            })),
+        }
+    }
+}
+
+fn start_runtime() -> Option<Runtime> {
+    let started = Builder::new_multi_thread().thread_name("quorate-work").enable_all().build();
+    if let Err(error) = &started {
+        tracing::warn!(%error, "failed to start a runtime for work during the shutdown; it stays on its caller's runtime");
+    }
+    started.ok()
 }

@@ -34,7 +34,7 @@ mod watchdog;
 
 use std::error::Error;
 
-pub(crate) use apps::{AppWork, Apps};
+pub(crate) use apps::{AppWork, Apps, Placement, TrackedWork};
 pub(crate) use attempt::{Attempt, Code, Ended};
 pub(crate) use backoff::Backoff;
 pub(crate) use health::FAILURES_MAX;

@@ -117,6 +117,98 @@ async fn app_finishes_work_that_the_runtime_of_a_worker_has_started() {
 }
 
 #[tokio::test]
+async fn app_waits_for_a_task_that_holds_the_guard_on_a_worker() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let stop = CancellationToken::new();
+    let app = app(&client, &stop);
+    let (finish, finished) = oneshot::channel();
+    let worker = async move |app: Running| {
+        let leaving = app.leaving();
+        let call = locks.run(1, async move |guard| {
+            tokio::spawn(async move {
+                leaving.cancelled().await;
+                sleep(5 * SHORT).await;
+                finish.send(()).unwrap();
+                drop(guard);
+            });
+            anyhow::Ok(())
+        });
+        call.await.unwrap();
+        stop.cancel();
+        app.stopping().await;
+    };
+
+    app.run(|app| spawn_blocking(move || worker_runtime().block_on(worker(app)))).await.unwrap();
+
+    finished.await.expect("the task was cut off");
+}
+
+#[tokio::test]
+async fn work_that_began_before_the_shutdown_has_the_whole_timeout() {
+    const TIMEOUT: Duration = Duration::from_secs(9);
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let stop = CancellationToken::new();
+    let app = app(&client, &stop).stop_within(TIMEOUT);
+    let (report, reported) = oneshot::channel();
+    let worker = async move |app: Running| {
+        report.send(abandon(&locks, 1, sleep(TIMEOUT * 3 / 4)).await).unwrap();
+        stop.cancel();
+        app.stopping().await;
+    };
+
+    app.run(|app| spawn_blocking(move || worker_runtime().block_on(worker(app)))).await.unwrap();
+
+    reported.await.unwrap().await.expect("the work was cut off");
+}
+
+/// Calls `request` on a worker whose server is stopping, so that its work is moved.
+async fn while_stopping(client: &Client, request: impl AsyncFnOnce() -> anyhow::Result<()> + Send + 'static) {
+    let stop = CancellationToken::new();
+    let app = app(client, &stop);
+    let worker = async move |app: Running| {
+        stop.cancel();
+        app.stopping().await;
+        in_time(request()).await.unwrap();
+    };
+    app.run(|app| spawn_blocking(move || worker_runtime().block_on(worker(app)))).await.unwrap();
+}
+
+#[tokio::test]
+async fn task_of_moved_work_does_not_block_the_client() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+    let reader = client.clone();
+    let blocking_read = async move {
+        let read = || worker_runtime().block_on(in_time(reader.exists("/").into_future()));
+        thread::scope(|scope| scope.spawn(read).join().unwrap())
+    };
+    let work = async |_| anyhow::Ok(tokio::spawn(blocking_read).await??);
+
+    while_stopping(&client, async move || locks.run(1, work).await.map(drop)).await;
+}
+
+#[tokio::test]
+async fn moved_work_can_block_on_more_moved_work_than_it_has_threads() {
+    fn nest(locks: &Locks, depth: usize) -> anyhow::Result<()> {
+        let inner = locks.clone();
+        let call = locks.run(depth, async move |_| {
+            if depth > Handle::current().metrics().num_workers() { Ok(()) } else { nest(&inner, depth + 1) }
+        });
+        thread::spawn(|| worker_runtime().block_on(in_time(call))).join().unwrap()
+    }
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let locks = locks(&client);
+
+    while_stopping(&client, async move || nest(&locks, 0)).await;
+}
+
+#[tokio::test]
 async fn last_of_two_apps_closes_their_client() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
