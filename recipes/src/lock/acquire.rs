@@ -117,7 +117,7 @@ impl<G: Send + 'static> Lock<G> {
     /// # Ok(()) }
     /// ```
     ///
-    /// Only the ensemble can report that a lock is busy, so a connected client waits for its first reply for up to 3 s, even
+    /// Only the ensemble can report that a lock is busy, so a connected client waits for its first reply for up to 7 s, even
     /// if `wait` is shorter. A wait of zero is the same as [`Mutex::try_lock`](crate::Mutex::try_lock).
     ///
     /// # Errors

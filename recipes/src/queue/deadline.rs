@@ -28,7 +28,7 @@ use crate::{Error, Result, session::is_in_lease_wait};
 
 /// How long a request waits for the first reply of the ensemble.
 const REPLY_WITHIN: Duration = Duration::from_secs(3);
-/// The same for `try_lock` while the client is connected, so that it succeeds on the slowest disks that sessions survive.
+/// The same for `try_lock` and `try_for` while the client is connected, so that they succeed on the slowest disks that sessions survive.
 const CONNECTED_TRY_WITHIN: Duration = Duration::from_secs(7);
 
 /// A request that returns `None` if it may not wait for another holder.
@@ -55,8 +55,6 @@ pub(crate) struct Deadline {
 }
 
 impl Deadline {
-    const TRY: Self = Self { wait: Duration::ZERO, reply_within: CONNECTED_TRY_WITHIN };
-
     /// The deadline of [`Locks`](crate::Locks).
     pub(crate) fn after_reply(wait: Duration) -> Self {
         Self { wait, reply_within: REPLY_WITHIN }
@@ -64,12 +62,12 @@ impl Deadline {
 
     /// The deadline of `try_for`.
     pub(super) fn of_try(wait: Duration) -> Self {
-        if wait.is_zero() { Self::TRY } else { Self::after_reply(wait) }
+        Self { wait, reply_within: CONNECTED_TRY_WITHIN }
     }
 
     /// The deadline of `timeout`, which does not wait for a reply unless it is zero.
     pub(super) fn strict(wait: Duration) -> Self {
-        if wait.is_zero() { Self::TRY } else { Self { wait, reply_within: wait } }
+        if wait.is_zero() { Self::of_try(wait) } else { Self { wait, reply_within: wait } }
     }
 
     /// Runs `request`, which keeps `is_queued` up to date. Returns `None` if the future was not polled in time, so that
@@ -121,7 +119,8 @@ impl Deadline {
         self.reply_within
     }
 
-    /// Drops the request if it still exists when its caller must have stalled.
+    /// Drops the request if it still exists when its caller must have stalled. Only a poll reads the first reply, so a
+    /// request that was not polled after that reply has the time limit for it.
     fn withdraw_later<T: 'static>(
         self,
         client: &Client,

@@ -83,7 +83,7 @@ impl WaitOptions {
         match self.decide(&mut target, data, deadline).await? {
             Waited::Granted(guard) => Ok(guard),
             Waited::Busy => Err(Error::Timeout { path: target.path, after }),
-            Waited::Unavailable(limit) if after.is_zero() => Err(no_reply(limit)),
+            Waited::Unavailable(limit) if after.is_zero() => Err(no_reply(after, limit)),
             Waited::Unavailable(_) => Err(Error::timeout_in_outage(&target.path, after)),
             Waited::LeaseWait => {
                 let error = Error::LeaseWait { path: target.path.clone() };
@@ -103,7 +103,7 @@ impl WaitOptions {
         match self.decide(&mut target, data, Some(Deadline::of_try(wait))).await? {
             Waited::Granted(guard) => Ok(Some(guard)),
             Waited::Busy => Ok(None),
-            Waited::Unavailable(limit) => Err(no_reply(limit)),
+            Waited::Unavailable(limit) => Err(no_reply(wait, limit)),
             Waited::LeaseWait => Err(Error::LeaseWait { path: target.path }),
         }
     }
@@ -192,8 +192,9 @@ impl<G: 'static> Target<G> {
     }
 }
 
-fn no_reply(after: Duration) -> Error {
-    quorate::Error::Timeout { op: "try_lock", after, ambiguous: false }.into()
+fn no_reply(wait: Duration, limit: Duration) -> Error {
+    let op = if wait.is_zero() { "try_lock" } else { "try_for" };
+    quorate::Error::Timeout { op, after: limit, ambiguous: false }.into()
 }
 
 /// Defines the setters of a public request type that has a field `options: WaitOptions`.

@@ -56,7 +56,7 @@ async fn wait_that_is_shorter_than_a_round_trip_is_decided_by_the_ensemble() {
 async fn wait_without_a_reply_is_an_error() {
     let down = Client::builder(format!("http://127.0.0.1:{}", free_port())).build().unwrap();
     for result in try_each(&down, SHORT).await {
-        assert!(matches!(result, Err(Error::Client(quorate::Error::Timeout { after: SHORT, .. }))));
+        assert!(matches!(result, Err(Error::Client(quorate::Error::Timeout { op: "try_for", after: SHORT, .. }))));
     }
 
     let ensemble = patient_ensemble(1).await;
