@@ -38,7 +38,7 @@ use std::{
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
-use quorate::Client;
+use quorate::{Client, internal::check_process};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -110,6 +110,7 @@ impl<T> Cache<T> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn wait_for_revision(&self, zxid: u64) -> Result<CacheSnapshot<T>> {
+        check_process(&self.inner.client)?;
         let mut states = self.state.clone();
         let state = states.wait_for(|state| state.snapshot.revision >= zxid).await;
         state.map(|state| state.snapshot.clone()).map_err(|_| quorate::Error::Closed.into())

@@ -4,6 +4,7 @@ mod app;
 mod calls;
 mod config;
 mod discovery;
+mod fork;
 mod full;
 mod jobs;
 mod locks;

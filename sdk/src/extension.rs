@@ -26,6 +26,11 @@ pub fn check_process(client: &Client) -> crate::Result<()> {
     client.core.runtime.check_process()
 }
 
+/// Makes [`check_process`] fail from now on. It is for tests, because a real fork needs unsafe code.
+pub fn simulate_fork(client: &Client) {
+    client.core.runtime.simulate_fork();
+}
+
 /// The configured endpoints, except for loopback and Unix sockets, as `host:port`.
 pub fn remote_endpoints(client: &Client) -> Vec<String> {
     client.core.endpoints.seeds().iter().filter(|seed| !seed.is_loopback()).map(|seed| seed.authority()).collect()

@@ -155,8 +155,8 @@ pub mod internal {
         environment::set_up as from_variables,
         extension::{
             application_runtime, check_process, default_acl, delay_release, holders, locked_work, remote_endpoints,
-            report_full_tree, resume, saved_session, shared_state, shutdown, spawn_deferred, timer_runtime,
-            track_deletions,
+            report_full_tree, resume, saved_session, shared_state, shutdown, simulate_fork, spawn_deferred,
+            timer_runtime, track_deletions,
         },
         operations::entry::{Join, leave},
         operations::identity::audit_failure,

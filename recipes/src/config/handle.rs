@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
-use quorate::Client;
+use quorate::{Client, internal::check_process};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
@@ -164,7 +164,7 @@ impl Config {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn changed_since(&self, revision: u64) -> Result<Arc<ConfigSnapshot>, ConfigError> {
-        self.client().ok_or(ConfigError::Local)?;
+        check_process(self.client().ok_or(ConfigError::Local)?)?;
         let mut states = self.inner.state.clone();
         let state = states.wait_for(|state| state.snapshot.is_newer_than(revision)).await;
         state.map(|state| state.snapshot.clone()).map_err(|_| quorate::Error::Closed.into())
@@ -180,6 +180,7 @@ impl Config {
     /// This method is cancel safe.
     pub async fn refresh(&self) -> Result<ConfigChange, ConfigError> {
         let Some(remote) = &self.inner.remote else { return Ok(ConfigChange::default()) };
+        check_process(&remote.client)?;
         let before = self.snapshot();
         let mut mine = 0;
         remote.requests.send_modify(|requests| {

@@ -19,7 +19,10 @@ mod root;
 use std::{path::Path, pin::pin, time::Duration};
 
 use futures_util::{StreamExt, future::select_all};
-use quorate::{Client, Declared, Error, LostReason, RetryPolicy, SessionState, StateStream, TlsProblem, retry::Delays};
+use quorate::{
+    Client, Declared, Error, LostReason, RetryPolicy, SessionState, StateStream, TlsProblem, internal::check_process,
+    retry::Delays,
+};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,
@@ -198,6 +201,7 @@ impl Mirror {
     /// permanent error, and on other errors when the client's retry policy is exhausted. A client that a member rejects
     /// does not start offline, and one that does not trust the member's certificate does not start empty.
     pub(crate) async fn fill(&mut self) -> quorate::Result<()> {
+        check_process(&self.subtrees.client)?;
         let client = self.subtrees.client.clone();
         let saved = match &self.cache {
             Some(cache) => cache.load().await,

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use parking_lot::Mutex;
-use quorate::{Client, Node};
+use quorate::{Client, Node, internal::check_process};
 use tokio::sync::oneshot;
 
 use super::value::{ATTEMPTS_MAX, SharedValue, is_conflict};
@@ -59,6 +59,7 @@ impl Batcher {
 
     /// If the future is dropped, the update is applied once or not at all.
     pub(super) async fn submit(self: &Arc<Self>, update: Update) -> Result<Applied> {
+        check_process(&self.client)?;
         let (reply, mut receiver) = oneshot::channel();
         let (id, had_task) = {
             let mut table = self.table.lock();

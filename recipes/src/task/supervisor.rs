@@ -17,7 +17,7 @@ use futures_util::{StreamExt, future::join, stream};
 use parking_lot::Mutex;
 use quorate::{
     Client,
-    internal::{application_runtime, holders, shared_state, timer_runtime},
+    internal::{application_runtime, check_process, holders, shared_state, timer_runtime},
 };
 use quorate_common::LogThrottle;
 use tokio::sync::watch;
@@ -106,6 +106,7 @@ impl Supervisor {
         policy: OnOverrun,
         main: impl Future<Output = Result<()>>,
     ) -> Result<()> {
+        check_process(&self.client)?;
         self.update(|health| health.is_stopped = false);
         let probe = self.clone().probe(application_runtime(&self.client), policy);
         let checks = join(probe, self.clone().report_rejected_credentials());

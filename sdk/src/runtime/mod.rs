@@ -146,6 +146,11 @@ impl ClientRuntime {
         Err(Error::Config { message })
     }
 
+    /// Makes this process count as the child of a fork.
+    pub(crate) fn simulate_fork(&self) {
+        self.process.store(0, Ordering::Relaxed);
+    }
+
     /// Whether this thread may block on the client's work. It may not if it is itself a session thread, or if the
     /// session threads were left behind by a fork.
     pub(crate) fn may_wait(&self) -> bool {
@@ -182,7 +187,9 @@ impl ClientRuntime {
 
     /// Runs `work` in the context of the shared runtime, for code that reads Tokio's clock.
     pub(crate) fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _inside = self.shared.enter();
+        // After a fork, only a runtime of this process fires timers.
+        let replacement = self.check_process().err().and_then(|_| shared(0).ok());
+        let _inside = replacement.map_or(&self.shared, |shared| shared.runtime.handle()).enter();
         work()
     }
 }
@@ -191,12 +198,11 @@ impl ClientRuntime {
 mod tests {
     use super::*;
 
-    /// Forking needs unsafe code, so this changes the recorded process instead.
     #[tokio::test]
     async fn client_of_another_process_fails_instead_of_hanging() {
         let client = crate::Client::with_connector(std::future::pending::<std::io::Result<tokio::io::DuplexStream>>);
         let client = client.build().unwrap();
-        client.core.runtime.process.store(0, Ordering::Relaxed);
+        client.core.runtime.simulate_fork();
 
         let errors = [
             client.get("/").into_future().now_or_never().unwrap().unwrap_err(),
@@ -207,6 +213,18 @@ mod tests {
         for error in errors {
             assert!(!error.is_retryable() && error.to_string().contains("before a fork"), "{error}");
         }
+    }
+
+    #[test]
+    fn timers_of_another_process_still_fire() {
+        let without_threads = Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = ClientRuntime::embedded(without_threads.handle().clone());
+        runtime.simulate_fork();
+
+        let sleep = runtime.sleep(Duration::from_millis(1));
+
+        let child = Builder::new_current_thread().enable_all().build().unwrap();
+        child.block_on(async { tokio::time::timeout(Duration::from_secs(60), sleep).await }).unwrap();
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_core::Stream;
 use parking_lot::Mutex;
-use quorate::{Client, Declared};
+use quorate::{Client, Declared, internal::check_process};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -139,6 +139,7 @@ impl Registration {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn registered(&self) -> Result<(), DiscoveryError> {
+        check_process(&self.client)?;
         let revision = self.desired.borrow().revision;
         let is_registered = |report: &Report| report.state == RegistrationState::Registered;
         let mut report = self.report.clone();
@@ -335,6 +336,7 @@ impl Registration {
     /// # Cancel safety
     /// If the future is dropped, the removal continues in the background.
     pub async fn deregister(self) -> Result<(), DiscoveryError> {
+        check_process(&self.client)?;
         let within = self.timeouts.leave;
         let Self { path, client, mut report, released, .. } = self;
         drop(released);
@@ -398,6 +400,7 @@ impl Registration {
 
     /// Waits until a change has been written or has failed.
     async fn written(&self, revision: u64) -> Result<(), DiscoveryError> {
+        check_process(&self.client)?;
         let mut report = self.report.clone();
         match report.wait_for(|report| report.outcome(&self.path, revision).is_some()).await {
             Ok(report) => report.outcome(&self.path, revision).expect("the wait condition ensures it"),

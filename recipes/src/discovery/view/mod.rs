@@ -24,7 +24,7 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt, stream};
-use quorate::Client;
+use quorate::{Client, internal::check_process};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -311,6 +311,7 @@ impl ServiceView {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn changed_since(&self, revision: u64) -> Result<u64, DiscoveryError> {
+        self.inner.client.as_ref().map_or(Ok(()), check_process)?;
         let mut state = self.inner.state.clone();
         let state = state.wait_for(|state| state.snapshot.revision() != revision).await;
         Ok(state.map_err(|_| quorate::Error::Closed)?.snapshot.revision())
@@ -325,6 +326,7 @@ impl ServiceView {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn refresh(&self) -> Result<(), DiscoveryError> {
+        self.inner.client.as_ref().map_or(Ok(()), check_process)?;
         match &self.inner.refresher {
             Some(refresher) => refresher.refresh().await,
             None => Ok(()),
@@ -399,6 +401,7 @@ impl ServiceView {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn wait_for(&self, n: usize, within: Duration) -> Result<(), DiscoveryError> {
+        self.inner.client.as_ref().map_or(Ok(()), check_process)?;
         let mut state = self.inner.state.clone();
         let enough = state.wait_for(|state| state.snapshot.usable_count() >= n);
         // Releases the lock on the state.

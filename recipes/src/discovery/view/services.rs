@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::Client;
+use quorate::{Client, internal::check_process};
 use tokio::sync::watch;
 
 use super::{
@@ -124,6 +124,7 @@ impl ServiceList {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn changed_since(&self, revision: u64) -> Result<u64, DiscoveryError> {
+        check_process(&self.client)?;
         let mut state = self.state.clone();
         let state = state.wait_for(|state| state.revision != revision).await.map_err(|_| quorate::Error::Closed)?;
         Ok(state.revision)
@@ -138,6 +139,7 @@ impl ServiceList {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn refresh(&self) -> Result<(), DiscoveryError> {
+        check_process(&self.client)?;
         self.refresher.refresh().await
     }
 
