@@ -30,6 +30,11 @@ impl Timing {
         Duration::from_secs(1).min(self.0 / 4)
     }
 
+    /// Suspicion: how long a request of this size may take to reach the server, which assumes 2 Mbit/s.
+    pub(super) fn upload(bytes: usize) -> Duration {
+        Duration::from_micros(4 * bytes as u64)
+    }
+
     /// Suspicion: how long a client without a stream waits for a server's status before it tries the others.
     pub(super) fn status(self) -> Duration {
         (self.0 / 10).clamp(Duration::from_millis(50), Duration::from_secs(1))

@@ -8,7 +8,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll},
     time::Duration,
@@ -35,7 +35,7 @@ use tonic::{
 };
 
 use super::{
-    activity::Monitored,
+    activity::{Activity, Monitored},
     authorization::Authorization,
     connector::Io,
     endpoints::{Address, Route, Seed},
@@ -80,7 +80,7 @@ pub(crate) struct Connection {
     header: Header,
     /// Cancelled when the server has sent something or closed the connection. Only TCP connections wait for that.
     responded: CancellationToken,
-    has_read: Arc<AtomicBool>,
+    bytes_read: Arc<AtomicUsize>,
 }
 
 /// A connector that hands tonic one already connected socket.
@@ -134,17 +134,17 @@ impl Connection {
             }
             Failure::Unreachable(cause.to_string())
         };
-        let has_read = Arc::<AtomicBool>::default();
+        let bytes_read = Arc::<AtomicUsize>::default();
         // The stream is already open, so only the origin is used.
         let channel = Endpoint::from_static("http://localhost")
             .origin(seed.origin().parse().expect("a seed was parsed from an address"))
             .initial_stream_window_size(HTTP2_WINDOW_BYTES)
             .initial_connection_window_size(HTTP2_WINDOW_BYTES)
             .max_frame_size(HTTP2_FRAME_BYTES_MAX)
-            .connect_with_connector(Once(Some(Monitored { stream: socket, has_read: has_read.clone() })))
+            .connect_with_connector(Once(Some(Monitored { stream: socket, bytes_read: bytes_read.clone() })))
             .await
             .map_err(unreachable)?;
-        Ok(Self { channel, refusal, header, responded, has_read })
+        Ok(Self { channel, refusal, header, responded, bytes_read })
     }
 
     /// Waits for the server's HTTP/2 settings. A paused process, or a proxy without a backend, accepts a connection but
@@ -266,14 +266,13 @@ impl Incoming {
     /// Returns the next frame, or `None` when the member has closed the stream. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<v1::ServerFrame>, Failure> {
         let frame = self.frames.message().await;
-        self.connection.has_read.store(false, Relaxed);
+        self.connection.bytes_read.store(0, Relaxed);
         frame.map_err(|status| self.connection.failure(status))
     }
 
-    /// Whether bytes have arrived since the last frame and the last call: the start of a frame, or the window updates
-    /// with which the server accepts an upload.
-    pub(crate) fn take_activity(&self) -> bool {
-        self.connection.has_read.swap(false, Relaxed)
+    /// Returns what has arrived since the last frame and the last call.
+    pub(crate) fn take_activity(&self) -> Activity {
+        Activity::of(self.connection.bytes_read.swap(0, Relaxed))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reaches a member: endpoints, credentials, TLS and gRPC. No other module uses tonic.
 
-mod activity;
+pub(crate) mod activity;
 pub(crate) mod authorization;
 pub(crate) mod connector;
 pub(crate) mod endpoints;

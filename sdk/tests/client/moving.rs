@@ -130,6 +130,27 @@ async fn client_leaves_a_server_that_answers_reads_but_no_heartbeats() {
     }
 }
 
+#[tokio::test]
+async fn client_leaves_a_server_that_accepts_uploads_but_answers_no_heartbeats() {
+    let mut peer = Peer::start().await;
+    peer.pass_probes();
+    let (client, mut old) = silenced(&mut peer).await;
+    let mut writes = tokio::task::JoinSet::new();
+    let upload = async {
+        for _ in 0..200 {
+            let client = client.clone();
+            writes.spawn(async move { client.set("/a", vec![0; 50_000]).await });
+            old.write().await;
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    };
+
+    tokio::select! {
+        () = upload => panic!("the client has stayed during the whole upload"),
+        new = peer.stream() => assert!(new.attach.resume.is_some()),
+    }
+}
+
 /// A server that still receives the log, but cannot forward to the leader.
 #[tokio::test]
 async fn client_leaves_a_server_that_sends_events_but_answers_no_heartbeats() {

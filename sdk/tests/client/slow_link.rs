@@ -43,6 +43,14 @@ async fn session_stays_while_many_small_replies_arrive() {
 }
 
 #[tokio::test]
+async fn session_stays_while_a_write_and_a_large_reply_arrive_together() {
+    let transfer = async |client: &Client, path: &str| {
+        tokio::try_join!(client.create("/small").into_future(), client.get(path).into_future()).map(drop)
+    };
+    assert_stays(1, LARGE, transfer).await;
+}
+
+#[tokio::test]
 async fn session_stays_during_a_large_upload() {
     assert_stays(1, 0, async |client, path| client.set(path, vec![0; LARGE]).await.map(drop)).await;
 }

@@ -352,7 +352,7 @@ impl Link {
             proven_at: asked_at,
             silent_since: None,
             progress_at: asked_at,
-            answered: None,
+            overtaken: None,
         };
         // If the connection has closed, the next read reports that.
         _ = requests.send(self.core.outbox.begin_stream());

@@ -186,8 +186,8 @@ struct Stream {
     silent_since: Option<BootInstant>,
     /// When a transfer that can delay a heartbeat last made progress.
     progress_at: BootInstant,
-    /// When the latest request that was answered since the last check for progress was submitted.
-    answered: Option<std::time::Instant>,
+    /// The value of `silent_since` when the replies to later requests last overtook a heartbeat.
+    overtaken: Option<BootInstant>,
 }
 
 /// Why a stream closed or could not be opened.

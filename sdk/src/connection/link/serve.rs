@@ -3,7 +3,7 @@
 //! While a heartbeat is overdue, the client searches for a better server. The stream is served until that server has
 //! attached the session, because attaching is a write, and stalled disks would leave the client without heartbeats.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::{
     FutureExt as _,
@@ -20,11 +20,13 @@ use crate::{
         probe::PROBE_INTERVAL,
         session::SessionView,
         state::ChangeReason,
+        timing::Timing,
         watches,
     },
     error::LostReason,
     op,
     transport::{
+        activity::Activity,
         endpoints::Address,
         failure::{Failure, respond_within},
         grpc::Connection,
@@ -84,15 +86,17 @@ impl Link {
                     Err(failure) => Some(broken(&failure.to_string())),
                 },
                 _ = tick.tick() => {
-                    if self.check_progress(&mut stream) {
+                    self.note_activity(&mut stream);
+                    if !self.suspects(&stream) {
                         better = Fuse::terminated();
-                    } else if better.is_terminated() && self.suspects(&stream) {
+                    } else if better.is_terminated() {
                         better = search.any(stream.target.clone()).boxed().fuse();
                     }
                     self.tick(&mut stream)
                 }
                 (target, connection) = &mut better, if may_move || reason != ChangeReason::ConnectionLost => {
-                    if self.check_progress(&mut stream) {
+                    self.note_activity(&mut stream);
+                    if !self.suspects(&stream) {
                         continue;
                     }
                     self.suspect_after = (2 * self.suspect_after).min(timeout);
@@ -140,29 +144,40 @@ impl Link {
         Err(end)
     }
 
-    /// Returns whether a transfer that can delay the heartbeat has made progress since the last check.
+    /// Records the progress of a transfer that can delay the heartbeat.
     ///
-    /// A server that cannot renew the lease may still send events and answer reads. Complete events therefore never count,
-    /// and replies only until later requests have overtaken the heartbeat. It can wait for a backlog twice: before the
-    /// server reads it, and before its reply arrives.
-    fn check_progress(&self, stream: &mut Stream) -> bool {
-        #[cfg(feature = "failpoints")]
-        fail::fail_point!("leave-a-slow-link", |_| false);
-        let is_active = stream.incoming.take_activity();
-        let has_progressed = match stream.answered.take().zip(stream.silent_since) {
-            Some((submitted, since)) => !self.has_passed(self.suspect_after + 2 * submitted.elapsed(), since),
-            None => is_active,
+    /// A server that cannot renew the lease still accepts uploads. They count only while the oldest request can be on its
+    /// way, because a working server acknowledges it afterwards.
+    fn note_activity(&self, stream: &mut Stream) {
+        let is_uploading = |since| !self.has_passed(Timing::upload(self.core.outbox.flight().oldest_bytes()), since);
+        let has_progressed = match stream.incoming.take_activity() {
+            Activity::None => false,
+            Activity::WindowUpdates => stream.silent_since.is_some_and(is_uploading),
+            Activity::Download => true,
         };
         if has_progressed {
             stream.progress_at = self.core.clock.now();
         }
-        has_progressed
+    }
+
+    /// Records the reply to a request that was `submitted` at that time.
+    ///
+    /// A server that cannot renew the lease may still answer reads, so no transfer counts once later requests have
+    /// overtaken the heartbeat. It can wait for a backlog twice: before the server reads it, and before its reply arrives.
+    fn note_reply(&self, stream: &mut Stream, submitted: Instant) {
+        let Some(since) = stream.silent_since else { return };
+        stream.progress_at = self.core.clock.now();
+        if stream.progress_at >= since + self.suspect_after / 2 + 2 * submitted.elapsed() {
+            stream.overtaken = Some(since);
+        }
     }
 
     /// Whether a heartbeat is overdue. An inherited session never moves, because it would take that as a loss.
     fn suspects(&self, stream: &Stream) -> bool {
         let Some(since) = stream.silent_since.filter(|_| self.inherited.is_none()) else { return false };
-        let since = since.max(stream.progress_at);
+        let since = if stream.overtaken == Some(since) { since } else { since.max(stream.progress_at) };
+        #[cfg(feature = "failpoints")]
+        let since = fail::eval("leave-a-slow-link", |_| stream.silent_since).flatten().unwrap_or(since);
         self.has_passed(self.suspect_after, since)
             && (!self.core.outbox.flight().is_idle() || self.has_passed(self.timing().idle_suspicion(), since))
     }
@@ -254,6 +269,7 @@ impl Link {
         let mut replies = std::mem::take(&mut self.replies);
         let mut end = None;
         let mut complete_to = 0;
+        let mut answered = None;
         let waker = {
             let mut flight = core.outbox.flight();
             for item in frame.items {
@@ -262,7 +278,7 @@ impl Link {
                         Settled::Reply(entry, reply) => {
                             self.seen_zxid = self.seen_zxid.max(reply.zxid);
                             complete_to = complete_to.max(reply.zxid);
-                            stream.answered = Some(entry.submitted);
+                            answered = Some(entry.submitted);
                             if entry.is_numbered() {
                                 stream.silent_since = None;
                             }
@@ -318,6 +334,9 @@ impl Link {
         };
         if let Some(waker) = waker {
             waker.wake();
+        }
+        if let Some(submitted) = answered {
+            self.note_reply(stream, submitted);
         }
         for (entry, reply) in replies.drain(..) {
             let result = match reply.result {

@@ -544,6 +544,11 @@ impl Flight {
         self.sent.is_empty()
     }
 
+    /// The size of the data in the oldest request that is waiting for its reply.
+    pub(crate) fn oldest_bytes(&self) -> usize {
+        self.sent.front().map_or(0, |entry| op::data_bytes(entry.op()))
+    }
+
     /// How many requests may be sent now.
     fn room(&self) -> usize {
         let may_send = self.open && self.declined.is_none() && self.in_flight < self.in_flight_max;
