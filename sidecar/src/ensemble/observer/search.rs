@@ -201,10 +201,20 @@ impl Search {
             });
             let candidate = answer.map_err(|status| format!("{}: {}", target.name, truncate(status.message())))?;
             let ours = self.view.lineage.lock().ensemble_id;
-            self.parts.sockets.names.check_ensemble(&target.name, target.at, ours, candidate.offer.ensemble_id).await?;
+            let name = self.name_to_confirm(&target);
+            self.parts.sockets.names.check_ensemble(name, target.at, ours, candidate.offer.ensemble_id).await?;
             Ok(Finding::Candidate(Box::new(candidate)))
         };
         Some(lookup.boxed())
+    }
+
+    /// The name that must still lead to a target if another ensemble responds there. An IP address that this observer has
+    /// only learned is a last known address of the host name in `--join`, if that flag has one.
+    fn name_to_confirm<'a>(&'a self, target: &'a Target) -> &'a str {
+        let is_ip = |address: &String| address.parse::<SocketAddr>().is_ok();
+        let is_learned = !self.join.contains(&target.name)
+            && self.parts.member_feeds.current().values().any(|feed| *feed == target.name);
+        self.join.iter().find(|name| is_learned && is_ip(&target.name) && !is_ip(name)).unwrap_or(&target.name)
     }
 
     /// Opens a stream to `target`. Outgoing messages are sent only while the responses are being polled.
