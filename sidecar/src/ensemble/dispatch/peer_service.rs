@@ -322,6 +322,7 @@ impl Peer for PeerService {
         if let Some(socket) = socket {
             self.check_handshake_caller(request.get_ref(), socket)?;
         }
+        self.identity.check_not_removed()?;
         let theirs = request.get_ref();
         handshake::check_size(theirs).map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
         let removed = caller.is_some_and(|caller| self.was_removed(caller, theirs.disk_id));

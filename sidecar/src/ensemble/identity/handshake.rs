@@ -107,7 +107,16 @@ impl MemberIdentity {
 
     /// Checks a caller's handshake and returns its member id, or the gRPC status that rejects it.
     pub(crate) fn admit_handshake(&self, handshake: &Greeting) -> Result<MemberId, Status> {
+        self.check_not_removed()?;
         self.note(handshake).map_err(|refusal| Status::failed_precondition(refusal.to_string()))
+    }
+
+    /// Fails while this member shuts down after its removal. It would otherwise be promoted if it were added again.
+    pub(crate) fn check_not_removed(&self) -> Result<(), Status> {
+        if self.is_removed() {
+            return Err(Status::unavailable("it was removed and is shutting down; start it again with --join"));
+        }
+        Ok(())
     }
 
     /// Decides whether to accept the handshake of an incoming request, and logs changes of that decision.

@@ -126,6 +126,27 @@ async fn two_failed_members_of_five_are_replaced_in_one_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "second tier: long"]
+async fn member_that_is_added_again_while_it_shuts_down_gets_no_vote() {
+    let cluster = Cluster::started(3).await;
+    let leader = cluster.leader().await;
+    let removed = cluster.followers(leader)[0];
+    cluster.want(leader, &[leader, cluster.followers(leader)[1]]).await;
+    timeout(PATIENCE, cluster.member(removed).ensemble.failed()).await.unwrap();
+
+    cluster.want(leader, &[1, 2, 3]).await;
+
+    let reports_the_removal = || {
+        let entries = cluster.member(leader).ensemble.member_list().entries;
+        let entry = entries.into_iter().find(|entry| entry.member.0 == removed)?;
+        assert!(!entry.voter);
+        entry.waits_for.filter(|reason| reason.contains("start it again with --join"))
+    };
+    cluster.eventually("the reason", reports_the_removal).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn removed_member_stops_and_can_be_added_again_with_an_empty_disk() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
