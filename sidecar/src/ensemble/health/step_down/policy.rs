@@ -83,7 +83,9 @@ impl Situation {
 
     /// Whether a follower is near enough to a quorum. This leader does not count, because it may be unreachable.
     fn could_lead(&self, candidate: &Follower) -> bool {
-        let is_near = |other: &&Follower| !candidate.distant_peers.contains(&other.member.0.into());
+        let reports = |one: &Follower, other: &Follower| one.distant_peers.contains(&other.member.0.into());
+        // Either report suffices, because versions before 0.8.0 send none.
+        let is_near = |other: &&Follower| !reports(candidate, other) && !reports(other, candidate);
         self.is_quorum(self.followers.iter().filter(is_near).count())
     }
 
@@ -145,6 +147,7 @@ mod tests {
             ("one follower cannot hold an election", three(Healthy, &[blocked(2)]), None),
             ("the only other voter is stuck", situation(2, Healthy, &[blocked(2)]), None),
             ("only the leader is slow", three(Healthy, &[slow(2, &[]), slow(3, &[])]), Some((Unreachable, 2))),
+            ("all are slow, and one reports nothing", three(Healthy, &[slow(2, &[3]), blocked(3)]), None),
             ("all are slow", three(Healthy, &[slow(2, &[3]), slow(3, &[2])]), None),
             (
                 "the leader and one follower are slow",
