@@ -595,9 +595,13 @@ pub struct LeaderState {
     /// The leader is sending entries that this follower has not acknowledged. Versions before 0.7.0 do not set it.
     #[prost(bool, tag = "3")]
     pub awaits_entries: bool,
-    /// Changes whenever a part of a large frame arrives on this follower's forwarding stream. Added in version 0.8.0.
+    /// Changes whenever a part of a frame arrives on this follower's forwarding stream. This and the following field were
+    /// added in version 0.8.0.
     #[prost(uint64, tag = "4")]
     pub forwarded_parts: u64,
+    /// The number of the last `Touch` that has arrived on that stream.
+    #[prost(uint64, tag = "5")]
+    pub forwarded_keepalive: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {

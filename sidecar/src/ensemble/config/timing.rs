@@ -231,8 +231,8 @@ mod tests {
         let remaining = Duration::from_secs(7);
 
         let after_a_break = timing.silence_max() + timing.stuck_after() + timing.contact_lost();
-        // Heartbeats and then replication hang, or the replacement of a hung forwarding stream hangs too.
-        let after_two_hangs = timing.stuck_after() * 2 + timing.progress_checked_every() * 2;
+        // Heartbeats and then replication hang.
+        let after_two_hangs = timing.stuck_after() * 2 + timing.heartbeat_every() * 2;
 
         for rescue in [after_a_break, after_two_hangs] {
             assert!(rescue + Duration::from_secs(1) < remaining, "{rescue:?}");

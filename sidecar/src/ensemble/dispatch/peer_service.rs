@@ -175,6 +175,7 @@ impl PeerService {
                 if term >= self.leadership.borrow().term {
                     self.promise.renew();
                 }
+                progress.forwarded(leader.map_or(0, |leader| leader.forwarded_parts), Instant::now());
                 let Verdict { stuck, is_replication_hung } =
                     self.check_progress(&mut progress, &request, leader.is_some_and(|leader| leader.awaits_entries));
                 let answer = self.heartbeat(request).await?;
@@ -185,10 +186,10 @@ impl PeerService {
                     reply.replication_hung = is_replication_hung;
                     reply.distant_peers = self.view.peers.slower_than(self.timing.lease());
                     self.view.election_pause.leader_heard();
-                    if stuck.is_some() {
+                    if let Some(leader) = leader {
+                        Contact::record(&self.contact, &leader, stuck, self.timing);
+                    } else if stuck.is_some() {
                         self.contact.send_modify(|contact| contact.stuck = stuck);
-                    } else if let Some(leader) = leader {
-                        Contact::record(&self.contact, &leader, self.timing);
                     }
                 }
                 replies.send(reply).await?;
@@ -280,10 +281,15 @@ impl PeerService {
     }
 
     async fn forward(&self, from: Sender, mut caller: Caller<PeerIo<Connection>>) -> io::Result<()> {
-        if let Some(link) = self.links.get(from.member) {
-            caller.count_partial_reads(link.forwarded_parts.clone());
-        }
+        // The caller has been removed if it has no link.
+        let Some(link) = self.links.get(from.member) else { return Ok(()) };
+        caller.count_partial_reads(link.forwarded_parts.clone());
         let (answers, frames) = caller.accept::<peer::LeaderFrame, peer::ForwardFrame>().await?;
+        let frames = frames.inspect(move |frame| {
+            if let Ok(peer::ForwardFrame { touch: Some(touch), .. }) = frame {
+                link.forwarded_keepalive.store(touch.number, Ordering::Relaxed);
+            }
+        });
         let end = self.stop.child_token();
         let frames = frames.take_until(end.clone().cancelled_owned());
         let _end = end.drop_guard();

@@ -86,8 +86,9 @@ struct ToLeader {
 struct Progress {
     /// When the stream was opened, or last carried a response.
     heard_at: Instant,
-    oldest_proposal: Option<u64>,
-    forwarded_parts: u64,
+    /// Changes while data arrives at the leader. It is `None` once the oldest keepalive in flight has arrived, because
+    /// later data cannot delay the response.
+    upload: Option<u64>,
 }
 
 /// Why a stream to the leader ended.
@@ -126,6 +127,8 @@ impl Forwarder {
             let end = self.serve((term, leader), &mut watchdog, &mut leadership, &stop).await;
             if let (StreamEnd::Hung, Some(link)) = (&end, self.links.get(leader)) {
                 link.close_early_connections();
+                // The clients have waited already, so the replacement gets only half of the usual time.
+                self.set_unreachable(term, Instant::now().checked_sub(self.timing.stuck_after() / 2));
             }
             debug!(%leader, term, end = %end, "proposal stream to the leader closed");
             if !matches!(end, StreamEnd::Unreachable(_)) {
@@ -191,7 +194,7 @@ impl Forwarder {
         stop: &CancellationToken,
     ) -> StreamEnd {
         let incarnation = self.proposals.incarnation();
-        self.set_unreachable(term, true);
+        self.set_unreachable(term, Some(Instant::now()));
         let opened = tokio::select! {
             biased;
             () = stop.cancelled() => return StreamEnd::Stopped,
@@ -203,7 +206,7 @@ impl Forwarder {
                 // A stream can open and then fail at its first large frame every time, so only a response counts.
                 // Opening suffices at the start of a term, when the first response waits for the disks.
                 let applied = self.raft.metrics().borrow_watched().last_applied;
-                self.set_unreachable(term, applied >= Some(log_id_of(term, 0)));
+                self.set_unreachable(term, (applied >= Some(log_id_of(term, 0))).then(Instant::now));
                 self.proposals.begin_stream(incarnation);
                 self.relayed.rewind();
                 self.keepalives.rewind();
@@ -214,11 +217,12 @@ impl Forwarder {
         }
     }
 
-    /// Records whether a working stream to the leader is missing. The response to the leader's next heartbeat reports it.
-    fn set_unreachable(&self, term: u64, is_unreachable: bool) {
+    /// Records since when a working stream to the leader is missing, unless an earlier time is known. The response
+    /// to the leader's next heartbeat reports it.
+    fn set_unreachable(&self, term: u64, since: Option<Instant>) {
         self.contact.send_if_modified(|contact| {
             let earlier = contact.unreachable_since.filter(|(of, _)| *of == term);
-            contact.unreachable_since = is_unreachable.then(|| earlier.unwrap_or_else(|| (term, Instant::now())));
+            contact.unreachable_since = since.map(|since| earlier.unwrap_or((term, since)));
             // No task waits for this field.
             false
         });
@@ -344,8 +348,9 @@ impl Forwarder {
         let is_waiting = self.keepalives.unanswered() + self.barriers.unanswered() > 0;
         let contact = *self.contact.borrow();
         let gets_heartbeats = contact.is_held(self.timing) || contact.stuck.is_some();
-        let progress =
-            Progress { heard_at, oldest_proposal: self.proposals.oldest(), forwarded_parts: contact.forwarded_parts };
+        let has_arrived =
+            self.keepalives.oldest_unanswered().is_some_and(|number| number <= contact.forwarded_keepalive);
+        let progress = Progress { heard_at, upload: (!has_arrived).then_some(contact.forwarded_parts) };
         (is_waiting && gets_heartbeats).then_some(progress)
     }
 

@@ -14,13 +14,16 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{Ensemble, Voter};
-use crate::ensemble::{
-    error::IsObserver,
-    identity::handshake::truncate,
-    peers::{link::PeerLink, stream::MESSAGE_BYTES_MAX},
-    topology::{load::Measurement, slots::LIST_TIMEOUT},
+use crate::{
+    ensemble::{
+        error::IsObserver,
+        health::peers::Health,
+        identity::handshake::truncate,
+        peers::{link::PeerLink, stream::MESSAGE_BYTES_MAX},
+        topology::{load::Measurement, slots::LIST_TIMEOUT},
+    },
+    status::Condition,
 };
-use crate::{ensemble::health::peers::Health, status::Condition};
 
 /// Why a server responds without the requested load.
 const NOT_MEASURED: &str = "is older than 0.4.0, or busy with other measurements";

@@ -25,6 +25,8 @@ pub(crate) struct ProgressCheck {
     last_heartbeat: Instant,
     /// Since when heartbeats have arrived without a gap.
     heard_since: Instant,
+    /// The leader's last count of forwarded parts, and when it changed.
+    forwarded: (u64, Instant),
     /// A gap in the heartbeats counts as progress.
     replication: Watchdog<(Instant, ReplicationProgress)>,
 }
@@ -39,7 +41,20 @@ pub(crate) struct Verdict {
 
 impl ProgressCheck {
     pub(crate) fn new(timing: Timing, now: Instant) -> Self {
-        Self { timing, last_heartbeat: now, heard_since: now, replication: Watchdog::new(timing, now) }
+        Self {
+            timing,
+            last_heartbeat: now,
+            heard_since: now,
+            forwarded: (0, now),
+            replication: Watchdog::new(timing, now),
+        }
+    }
+
+    /// Records the count of forwarded parts in a heartbeat. Forwarding is not stuck while that keeps changing.
+    pub(crate) fn forwarded(&mut self, parts: u64, now: Instant) {
+        if parts != self.forwarded.0 {
+            self.forwarded = (parts, now);
+        }
     }
 
     /// Records a heartbeat. `progress` is `None` unless this member is waiting for the network to deliver entries.
@@ -58,9 +73,9 @@ impl ProgressCheck {
         let stuck = if self.replication.stalled_for(now) >= limit {
             Some(Stuck::Replication)
         } else {
-            unreachable_since
-                .is_some_and(|since| now - since.max(self.heard_since) >= limit)
-                .then_some(Stuck::Forwarding)
+            let is_unreachable = unreachable_since.is_some_and(|since| now - since.max(self.heard_since) >= limit);
+            let is_uploading = now - self.forwarded.1 < self.timing.lease();
+            (is_unreachable && !is_uploading).then_some(Stuck::Forwarding)
         };
         Verdict { stuck, is_replication_hung }
     }
@@ -93,6 +108,20 @@ mod tests {
         assert_eq!(first_verdict(0..60, |_| Some(Default::default()), false), Some((3, Stuck::Replication)));
         assert_eq!(first_verdict(0..60, trickles, false), None);
         assert_eq!(first_verdict(0..60, |_| None, false), None);
+    }
+
+    #[test]
+    fn forwarding_is_not_stuck_while_an_upload_proceeds() {
+        let start = Instant::now();
+        let mut check = ProgressCheck::new(Timing::of(Duration::from_millis(1_200)), start);
+
+        let first_stuck = (0..60).find(|second| {
+            let now = start + Duration::from_secs(*second);
+            check.forwarded(*second.min(&10), now);
+            check.heartbeat(None, Some(start), now).stuck.is_some()
+        });
+
+        assert_eq!(first_stuck, Some(11));
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl HeartbeatTimer {
                 let heard = Instant::now().checked_sub(self.timing.contact_lost());
                 self.contact.send_modify(|contact| contact.heard = heard);
             } else if let Some(state) = &state {
-                Contact::record(&self.contact, state, self.timing);
+                Contact::record(&self.contact, state, None, self.timing);
                 self.election_pause.leader_heard();
                 known_at = Instant::now();
             }

@@ -36,6 +36,8 @@ pub(crate) struct Contact {
     pub(crate) unreachable_since: Option<(u64, Instant)>,
     /// Changes while a large frame from this member is arriving at the leader.
     pub(crate) forwarded_parts: u64,
+    /// The number of the last keepalive from this member that has arrived at the leader.
+    pub(crate) forwarded_keepalive: u64,
     /// Why this member cannot serve clients although the leader's heartbeats arrive.
     pub(crate) stuck: Option<Stuck>,
 }
@@ -52,16 +54,25 @@ pub(crate) enum Stuck {
 }
 
 impl Contact {
-    /// Records the state in a leader's heartbeat. It reflects the previous round, so one interval is discounted.
-    pub(crate) fn record(contact: &watch::Sender<Self>, leader: &peer::LeaderState, timing: Timing) {
+    /// Records the state in a leader's heartbeat. It reflects the previous round, so one interval is discounted. A
+    /// member that is `stuck` loses its contact, so that its clients move.
+    pub(crate) fn record(
+        contact: &watch::Sender<Self>,
+        leader: &peer::LeaderState,
+        stuck: Option<Stuck>,
+        timing: Timing,
+    ) {
         let silent = Duration::from_millis(leader.silent_ms.into()).saturating_sub(timing.heartbeat_every());
         let heard = Instant::now().checked_sub(silent);
         contact.send_modify(|known| {
-            known.heard = known.heard.max(heard);
+            known.stuck = stuck;
             known.writes_refused = leader.writes_refused;
             known.forwarded_parts = leader.forwarded_parts;
-            known.is_overdue = false;
-            known.stuck = None;
+            known.forwarded_keepalive = leader.forwarded_keepalive;
+            if stuck.is_none() {
+                known.heard = known.heard.max(heard);
+                known.is_overdue = false;
+            }
         });
     }
 

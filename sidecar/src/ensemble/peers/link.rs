@@ -1,8 +1,8 @@
 //! The connections to one peer, and its last handshake.
 //!
 //! There are two gRPC connections, to avoid head-of-line blocking: `prompt` for votes and handshakes, and `bulk` for
-//! snapshots. Each is opened on first use, and reopened if it breaks or reaches another member. Replication, heartbeats
-//! and forwarding each use a dedicated connection ([`stream`]).
+//! lists of observers. Each is opened on first use, and reopened if it breaks or reaches another member. Replication,
+//! heartbeats and forwarding each use a dedicated connection ([`stream`]), and so does each snapshot.
 
 use std::{
     pin::pin,
@@ -16,6 +16,7 @@ use std::{
 use futures_util::{Stream, future::select_ok};
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_common::Backoff;
 use quorate_proto::peer::{Greeting, StreamKind, StreamOpening, peer_client::PeerClient};
 use quorate_tree::MemberId;
 use tokio::time::timeout;
@@ -32,14 +33,17 @@ use super::{
     socket::{PeerConnector, PeerIo, PeerSockets},
     stream::{self, Frames, MESSAGE_BYTES_MAX, PeerStream},
 };
-use crate::ensemble::{
-    config::Timing,
-    identity::{
-        MemberIdentity,
-        handshake::{self, HANDSHAKE_BYTES_MAX},
-        refusal::PeerRefusal,
-        registered_disks::RegisteredDisks,
+use crate::{
+    ensemble::{
+        config::Timing,
+        identity::{
+            MemberIdentity,
+            handshake::{self, HANDSHAKE_BYTES_MAX},
+            refusal::PeerRefusal,
+            registered_disks::RegisteredDisks,
+        },
     },
+    injection::is_injected,
 };
 
 /// The HTTP/2 flow control windows, which are large enough not to throttle a snapshot on a fast network.
@@ -69,8 +73,10 @@ pub(crate) struct PeerLink {
     pub(crate) gets_snapshot: AtomicBool,
     /// Ends the replication stream to the peer that was opened last.
     pub(crate) end_replication: Mutex<CancellationToken>,
-    /// Counts the received parts of the large frames that the peer forwards.
+    /// Counts the received parts of the frames that the peer forwards.
     pub(crate) forwarded_parts: Arc<AtomicU64>,
+    /// The number of the last keepalive that the peer has forwarded.
+    pub(crate) forwarded_keepalive: AtomicU64,
 }
 
 /// The gRPC clients for one peer.
@@ -153,6 +159,7 @@ impl PeerLink {
             gets_snapshot: AtomicBool::new(false),
             end_replication: Mutex::default(),
             forwarded_parts: Arc::default(),
+            forwarded_keepalive: AtomicU64::default(),
         }
     }
 
@@ -181,6 +188,14 @@ impl PeerLink {
         self.early.close();
     }
 
+    /// Ends the replication stream to the peer, so that Raft opens a new connection.
+    pub(crate) fn replace_replication(&self) {
+        self.close_early_connections();
+        if !is_injected("keep-hung-replication") {
+            self.end_replication.lock().cancel();
+        }
+    }
+
     pub(crate) fn peer(&self) -> MemberId {
         self.peer
     }
@@ -191,6 +206,13 @@ impl PeerLink {
 
     pub(crate) fn bulk(&self) -> PeerClient<Channel> {
         self.calls.lock().bulk.clone()
+    }
+
+    /// Returns a client with a new connection, for a snapshot that has failed this many times. A ping can wait behind
+    /// the data that a proxy has buffered, so its timeout doubles after each failure.
+    pub(crate) fn for_snapshot(&self, failures: u32) -> PeerClient<Channel> {
+        let timeouts = Backoff::new(self.timing.give_up(), self.timing.hung_after_max());
+        Calls::new(&self.endpoint.clone().keep_alive_timeout(timeouts.delay(failures)), &self.connector).bulk
     }
 
     /// Whether this member takes part in elections now.

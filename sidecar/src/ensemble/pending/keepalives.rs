@@ -82,6 +82,11 @@ impl PendingKeepalives {
         self.keepalives.lock().unanswered.len()
     }
 
+    /// The number of the oldest keepalive in flight.
+    pub(crate) fn oldest_unanswered(&self) -> Option<u64> {
+        self.keepalives.lock().unanswered.keys().next().copied()
+    }
+
     /// The number of sessions that will share the next keepalive.
     #[cfg(test)]
     pub(crate) fn waiting(&self) -> usize {

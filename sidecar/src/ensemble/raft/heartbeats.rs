@@ -8,6 +8,7 @@ use std::{io, time::Duration};
 use futures_util::{SinkExt, StreamExt};
 use quorate_proto::peer::{AppendReply, AppendRequest, StreamKind};
 use quorate_tls::Stream;
+use tokio::time::Instant;
 
 use crate::ensemble::{
     config::Timing,
@@ -42,6 +43,7 @@ impl HeartbeatStream {
     /// # Cancel safety
     /// Cancel safe: the connection is closed, so no later heartbeat gets this one's response.
     pub(crate) async fn ask(&mut self, link: &PeerLink, request: AppendRequest) -> Result<AppendReply, LinkError> {
+        let hung_at = Instant::now() + self.timing.stuck_after();
         // An existing connection may be broken or hung, so retry once on a new one, which gets more time.
         if let Some(connection) = self.idle.take().filter(|idle| link.may_replicate_to(idle.disk_id)) {
             match self.ask_on(connection, link, request.clone(), self.timing.stuck_after()).await {
@@ -49,9 +51,15 @@ impl HeartbeatStream {
                 Err(_hung_or_broken) => link.close_early_connections(),
             }
         }
+        let retried_at = Instant::now();
         let disk_id = link.replication_disk_id().await?;
         let frames = link.open_frames(StreamKind::Heartbeat, disk_id).await?;
-        self.ask_on(Connection { frames, disk_id }, link, request, self.timing.give_up()).await
+        let reply = self.ask_on(Connection { frames, disk_id }, link, request, self.timing.give_up()).await?;
+        if retried_at >= hung_at && retried_at.elapsed() < self.timing.contact_lost() {
+            // Neither the path nor the follower is slow, so replication has probably hung at the same time.
+            link.replace_replication();
+        }
+        Ok(reply)
     }
 
     async fn ask_on(

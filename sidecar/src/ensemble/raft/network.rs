@@ -141,9 +141,12 @@ impl PeerNetwork {
         let needs_snapshot =
             next.map_or(link.gets_snapshot.load(Ordering::Relaxed), |next| !snapshot_store.keeps_in_log(next));
         let awaits_entries = next <= last && !needs_snapshot;
-        let forwarded_parts = link.forwarded_parts.load(Ordering::Relaxed);
-        let leader =
-            followers.leader_state().map(|state| peer::LeaderState { awaits_entries, forwarded_parts, ..state });
+        let leader = followers.leader_state().map(|state| peer::LeaderState {
+            awaits_entries,
+            forwarded_parts: link.forwarded_parts.load(Ordering::Relaxed),
+            forwarded_keepalive: link.forwarded_keepalive.load(Ordering::Relaxed),
+            ..state
+        });
         let request = peer::AppendRequest { leader, ..append_to_proto(request) };
         let heartbeats =
             self.heartbeats.as_mut().ok_or_else(|| network_error("this Raft client has no heartbeat stream"))?;
@@ -158,14 +161,13 @@ impl PeerNetwork {
             let is_late = (timing.lease()..timing.contact_lost()).contains(&round_trip);
             followers.reports.record(link.peer(), term, is_late, &reply);
         }
-        if reply.replication_hung && !is_injected("keep-hung-replication") {
+        if reply.replication_hung {
             warn!(
                 peer = %link.peer(),
                 "replication to a follower is stuck although it responds to heartbeats; reconnecting (if this repeats, \
                  check the network path and its MTU)"
             );
-            link.close_early_connections();
-            link.end_replication.lock().cancel();
+            link.replace_replication();
         }
         Ok(result)
     }

@@ -35,12 +35,13 @@ pub(crate) struct SnapshotSender {
     snapshot_store: Arc<SnapshotStore>,
     /// Requests a new snapshot from the compactor.
     requests: mpsc::Sender<SnapshotRequest>,
-    backoff: Backoff,
+    /// The number of failed transfers since the follower was last unreachable.
+    failures: u32,
 }
 
 impl SnapshotSender {
     pub(crate) fn new(snapshot_store: Arc<SnapshotStore>, requests: mpsc::Sender<SnapshotRequest>) -> Self {
-        Self { snapshot_store, requests, backoff: BACKOFF }
+        Self { snapshot_store, requests, failures: 0 }
     }
 
     /// Sends a snapshot. If the transfer fails, this waits for the backoff delay before it returns.
@@ -53,10 +54,11 @@ impl SnapshotSender {
         vote: &Vote,
         snapshot: StoredSnapshot,
     ) -> Result<peer::SnapshotReply, LinkError> {
-        let disk_id = link.replication_disk_id().await.inspect_err(|_away| self.backoff.reset())?;
+        let disk_id = link.replication_disk_id().await.inspect_err(|_away| self.failures = 0)?;
         let sent = self.send_all(link, disk_id, vote, snapshot).await;
         if let Err(error) = &sent {
-            let pause = self.backoff.next_delay();
+            let pause = BACKOFF.delay(self.failures);
+            self.failures = self.failures.saturating_add(1);
             warn!(peer = %link.peer(), %error, ?pause, "failed to send snapshot to peer; retrying after a pause");
             tokio::time::sleep(pause).await;
         }
@@ -85,7 +87,11 @@ impl SnapshotSender {
             read
         });
         let request = link.request(ReceiverStream::new(queue), disk_id);
-        let reply = link.bulk().install_snapshot(request).await.map_err(|status| link.failed("snapshot", status));
+        let reply = link
+            .for_snapshot(self.failures)
+            .install_snapshot(request)
+            .await
+            .map_err(|status| link.failed("snapshot", status));
         match reading.await {
             Ok(Ok(())) => {}
             // This is a local failure. The peer received fewer bytes than the header stated, and discards them.

@@ -91,6 +91,28 @@ async fn hung_forwarding_is_replaced() {
 }
 
 #[tokio::test]
+async fn forwarding_whose_responses_hang_is_replaced_although_writes_get_through() {
+    let proxied = Proxied::start().await;
+    let follower = &proxied.cluster.member(proxied.follower).ensemble;
+    // Only the response to a keepalive has this field, which lists the unknown session.
+    const LAPSED: &[u8] = &[0x22, 1, 1];
+    proxied.links[&proxied.leader].change(|faults| faults.pause_at = Some((LAPSED, Duration::MAX)));
+    let keep_writing = async {
+        loop {
+            proxied.write(3 * 4096).await;
+        }
+    };
+
+    drop(follower.touch(SessionId(1)));
+
+    tokio::select! {
+        () = keep_writing => {}
+        () = proxied.contact(|contact| contact.unreachable_since.is_some()) => {}
+    }
+    proxied.cluster.stop().await;
+}
+
+#[tokio::test]
 async fn follower_is_stuck_if_each_forwarding_stream_is_closed_at_a_large_frame() {
     let proxied = Proxied::start().await;
     let follower = proxied.cluster.member(proxied.follower);
