@@ -263,3 +263,21 @@ async fn lock_wait_follows_its_setting() {
     let result = locks.run("7", |_| async { Ok(()) }).await;
     assert!(matches!(result, Err(quorate_starter::LockError::Busy { waited, .. }) if waited.is_zero()), "{result:?}");
 }
+
+#[tokio::test]
+async fn release_delay_of_locks_is_a_setting() {
+    let (sender, declared) = tokio::sync::oneshot::channel();
+    let wiring = |boot: Boot| async move {
+        drop(sender.send(boot.locks("orders")?));
+        anyhow::Ok(boot.service(()))
+    };
+    let builder = without_job().set("quorate.locks.orders.run-within", "10ms");
+    let _service = builder.set("quorate.locks.orders.release-delay", "2s").start(wiring).await.unwrap();
+    let locks = declared.await.unwrap();
+    let began = std::time::Instant::now();
+
+    locks.run("7", |_| pending::<Result<()>>()).await.unwrap_err();
+
+    let _next = locks.mutex("7").lock().await.unwrap();
+    assert!(began.elapsed() >= Duration::from_secs(2));
+}
