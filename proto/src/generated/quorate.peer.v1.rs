@@ -603,7 +603,7 @@ pub struct LeaderState {
     #[prost(uint64, tag = "5")]
     pub forwarded_keepalive: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
     /// Only for an accepted heartbeat: the lease. For this long after the heartbeat arrived, this member votes for no
     /// other candidate, unless the leader requests it. Earlier versions grant no lease.
@@ -621,8 +621,9 @@ pub struct AppendReply {
     #[prost(bool, tag = "7")]
     pub replication_hung: bool,
     /// Only for a heartbeat: the members whose last round trip from this one took longer than a leader's lease.
-    #[prost(uint32, repeated, tag = "8")]
-    pub distant_peers: ::prost::alloc::vec::Vec<u32>,
+    /// Each byte is a member id, or 0. A repeated field would stop the released Rust type from being `Copy`.
+    #[prost(fixed64, tag = "8")]
+    pub distant_peers: u64,
     #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_reply::Result>,
 }

@@ -38,7 +38,7 @@ use crate::{
         },
         identity::{MemberIdentity, handshake, registered_disks::RegisteredDisks},
         leader::queue::{LeaderGone, LeaderHandle, Sender},
-        leadership::{Contact, Leadership, changes::LeaderChanges, vote_promise::VotePromise},
+        leadership::{Contact, Leadership, changes::LeaderChanges, reports::encode_members, vote_promise::VotePromise},
         peers::{
             links::Links,
             socket::{PeerAtSocket, PeerIo},
@@ -184,7 +184,7 @@ impl PeerService {
                     reply.promise_ms = u32::try_from(self.promise.lasts().as_millis()).unwrap_or(0);
                     reply.cannot_forward = stuck.is_some();
                     reply.replication_hung = is_replication_hung;
-                    reply.distant_peers = self.view.peers.slower_than(self.timing.lease());
+                    reply.distant_peers = encode_members(&self.view.peers.slower_than(self.timing.lease()));
                     self.view.election_pause.leader_heard();
                     if let Some(leader) = leader {
                         Contact::record(&self.contact, &leader, stuck, self.timing);

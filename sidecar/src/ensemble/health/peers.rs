@@ -79,14 +79,9 @@ impl PeerHealth {
         self.peers.lock().get(&peer).cloned().unwrap_or_default()
     }
 
-    /// The ids of the peers that took at least `limit` to respond to the last poll.
-    pub(crate) fn slower_than(&self, limit: Duration) -> Vec<u32> {
-        self.peers
-            .lock()
-            .iter()
-            .filter(|(_, health)| health.round_trip >= limit)
-            .map(|(peer, _)| peer.0.into())
-            .collect()
+    /// The peers that took at least `limit` to respond to the last poll.
+    pub(crate) fn slower_than(&self, limit: Duration) -> Vec<MemberId> {
+        self.peers.lock().iter().filter(|(_, health)| health.round_trip >= limit).map(|(peer, _)| *peer).collect()
     }
 
     /// The smallest budget that a peer has reported. A peer that is down still counts, because it must catch up later.

@@ -21,7 +21,7 @@ pub(crate) struct FollowerReport {
     /// Since when every response has been too late for openraft's lease.
     pub(crate) late_since: Option<Instant>,
     /// The members whose responses would be too late for a lease of this follower.
-    pub(crate) distant_peers: Vec<u32>,
+    pub(crate) distant_peers: Vec<MemberId>,
 }
 
 impl FollowerReports {
@@ -33,7 +33,7 @@ impl FollowerReports {
             heard_at: now,
             is_stuck: reply.cannot_forward,
             late_since: is_late.then_some(late_since),
-            distant_peers: reply.distant_peers.clone(),
+            distant_peers: decode_members(reply.distant_peers),
         };
         self.0.lock().insert(member, report);
     }
@@ -41,5 +41,28 @@ impl FollowerReports {
     /// The last report of a member, if it has responded in `term`.
     pub(crate) fn of(&self, member: MemberId, term: u64) -> Option<FollowerReport> {
         self.0.lock().get(&member).filter(|report| report.term == term).cloned()
+    }
+}
+
+/// Encodes `AppendReply::distant_peers`. Of more than eight members, the last ones remain.
+pub(crate) fn encode_members(members: &[MemberId]) -> u64 {
+    members.iter().fold(0, |encoded, member| encoded << 8 | u64::from(member.0))
+}
+
+fn decode_members(encoded: u64) -> Vec<MemberId> {
+    encoded.to_be_bytes().into_iter().filter(|id| *id != 0).map(MemberId).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn up_to_eight_members_survive_their_encoding() {
+        let members = [1, 2, 3, 4, 5, 6, 128, 254].map(MemberId);
+
+        for count in 0..=members.len() {
+            assert_eq!(decode_members(encode_members(&members[..count])), members[..count]);
+        }
     }
 }

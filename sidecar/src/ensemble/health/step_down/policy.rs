@@ -32,7 +32,7 @@ pub(super) struct Follower {
     /// Whether it cannot serve clients under this leader, because it is stuck or its responses keep arriving too late.
     pub(super) is_blocked: bool,
     /// The members whose responses would be too late for it as the leader.
-    pub(super) distant_peers: Vec<u32>,
+    pub(super) distant_peers: Vec<MemberId>,
     pub(super) matched: Option<u64>,
     pub(super) silent_for: Duration,
 }
@@ -83,7 +83,7 @@ impl Situation {
 
     /// Whether a follower is near enough to a quorum. This leader does not count, because it may be unreachable.
     fn could_lead(&self, candidate: &Follower) -> bool {
-        let reports = |one: &Follower, other: &Follower| one.distant_peers.contains(&other.member.0.into());
+        let reports = |one: &Follower, other: &Follower| one.distant_peers.contains(&other.member);
         // Either report suffices, because versions before 0.8.0 send none.
         let is_near = |other: &&Follower| !reports(candidate, other) && !reports(other, candidate);
         self.is_quorum(self.followers.iter().filter(is_near).count())
@@ -120,8 +120,8 @@ mod tests {
     }
 
     /// A follower whose round trips to the leader, which is member 1, and to `peers` are too long.
-    fn slow(member: u8, peers: &[u32]) -> Follower {
-        Follower { distant_peers: [&[1], peers].concat(), ..blocked(member) }
+    fn slow(member: u8, peers: &[u8]) -> Follower {
+        Follower { distant_peers: [1].iter().chain(peers).copied().map(MemberId).collect(), ..blocked(member) }
     }
 
     fn with(disk: Disk, member: u8) -> Follower {
