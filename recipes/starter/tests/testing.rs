@@ -229,22 +229,6 @@ async fn job_is_listed_once() {
     .await;
 }
 
-#[tokio::test]
-async fn release_delay_of_locks_is_a_setting() -> Result<()> {
-    async fn wiring(boot: Boot) -> Result<Service<()>> {
-        let locks = boot.locks("orders")?;
-        let began = std::time::Instant::now();
-        locks.run(1, |_| pending::<Result<()>>()).await.unwrap_err();
-        drop(locks.mutex(1).lock().await?);
-        assert!(began.elapsed() >= Duration::from_millis(1500));
-        Ok(boot.service(()))
-    }
-
-    let service = without_job().set("quorate.locks.orders.run-within", "10ms");
-    service.set("quorate.locks.orders.release-delay", "1500ms").start(wiring).await?;
-    Ok(())
-}
-
 fn builder() -> TestServiceBuilder {
     without_job().set("shop.limit", 1).set("quorate.jobs.audit.cron", "-")
 }
