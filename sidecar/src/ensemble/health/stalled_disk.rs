@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 use super::status::{STALLED_AFTER, StatusView};
 use crate::{clock::sleep_with_others, replica::QueueEnd};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that reacts to a stall of this member's disk.
 pub(crate) struct StalledDiskMonitor {

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::policy::{Disk, Follower, Reason, Situation};
-use super::status::StatusView;
+use super::{stalled_disk::CHECK_INTERVAL, status::StatusView};
 use crate::{
     clock::sleep_with_others, ensemble::leader::transfer::LeadershipTransfer, injection::is_injected, status::Condition,
 };
@@ -29,15 +29,18 @@ impl StepDown {
     /// Runs until stopped. It is idle unless this member is the leader.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let mut leadership = self.view.leadership.clone();
-        // The last index of the log when the stall of the disk was noticed.
-        let mut stalled_at = None;
+        // While the disk is stalled: the last index of the log, and when it was read.
+        let mut sample: Option<(u64, Instant)> = None;
         let check = async {
             while let Ok(term) = leadership.wait_for(|now| now.leads).await.map(|now| now.term) {
-                let last_index = || self.view.raft.metrics().borrow_watched().last_log_index.unwrap_or_default();
-                stalled_at = self.view.is_disk_stalled().then(|| stalled_at.unwrap_or_else(last_index));
-                if let Some((reason, successor)) = self.situation(term, stalled_at).decide() {
+                sample = sample.filter(|_| self.view.is_disk_stalled());
+                let expected = sample.take_if(|(_, at)| at.elapsed() >= CHECK_INTERVAL).map(|(index, _)| index);
+                if let Some((reason, successor)) = self.situation(term, expected).decide() {
                     self.step_down(term, reason, successor).await;
-                    stalled_at = None;
+                }
+                if sample.is_none() && self.view.is_disk_stalled() {
+                    let last_index = self.view.raft.metrics().borrow_watched().last_log_index;
+                    sample = Some((last_index.unwrap_or_default(), Instant::now()));
                 }
                 sleep_with_others(self.view.timing.heartbeat_every()).await;
             }
@@ -72,13 +75,14 @@ impl StepDown {
         }
     }
 
-    fn situation(&self, term: u64, stalled_at: Option<u64>) -> Situation {
+    /// Followers with working disks have committed the `expected` index by now. Their reports alone could be out of date.
+    fn situation(&self, term: u64, expected: Option<u64>) -> Situation {
         let voters = self.hand_over.voters();
         let committed = self.view.raft.metrics().borrow_watched().local_committed.map(|committed| committed.index);
         Situation {
             voters: voters.len(),
-            disk: disk(stalled_at.is_some(), *self.view.free_space.is_low.borrow()),
-            followers_commit: committed >= stalled_at,
+            disk: disk(self.view.is_disk_stalled(), *self.view.free_space.is_low.borrow()),
+            followers_commit: expected.is_some() && committed >= expected,
             followers: voters.into_iter().filter_map(|member| self.follower(member, term)).collect(),
         }
     }

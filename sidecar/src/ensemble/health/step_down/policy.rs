@@ -10,7 +10,7 @@ pub(super) struct Situation {
     /// The number of voters, including the leader.
     pub(super) voters: usize,
     pub(super) disk: Disk,
-    /// Whether the followers have committed what the log had when the leader's disk stalled.
+    /// Whether the followers commit promptly without the leader's disk.
     pub(super) followers_commit: bool,
     /// The other voters that respond to heartbeats.
     pub(super) followers: Vec<Follower>,
