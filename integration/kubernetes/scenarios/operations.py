@@ -148,7 +148,7 @@ def upgrade(site: Installation) -> None:
 
     site.check_out(ROOT)
     site.provide_command(images.binary("quorate"))
-    guide = Manual(ROOT, "upgrading.md")
+    guide = Manual(ROOT, "../../CHANGELOG.md")
     restart_http_holders(load, "setting the TTL", guide.block("With the Helm chart", "set env"))
     upgrade_to(load, images.VERSION)
     restart_http_holders(load, "removing the TTL", guide.inline("With the Helm chart", "QUORATE_LOCK_TTL_MS-"))
