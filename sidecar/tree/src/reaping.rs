@@ -6,6 +6,19 @@
 //! An implicit parent is left out once a client writes its data or ACL, tries to create it as a persistent node, or
 //! creates a child that [relies on it](relies_on_parent). This only changes what the leader proposes. A node's
 //! [`Retention`] affects neither the outcome of a command nor the digest, so it needs no feature level.
+//!
+//! # Implicit parents
+//!
+//! Missing parents are containers, so that locks with a key per order or user leave nothing behind. A new node type
+//! would need a feature level, and would protect neither an ensemble below that level, nor released clients, nor
+//! existing containers. A rule for the leader covers all three, and permits a rollback.
+//!
+//! Older clients and stored data do not distinguish explicit containers from implicit parents. A container therefore
+//! counts as implicit unless it came from a ZooKeeper client, was created with data, or had `explicit_container` set. A
+//! node that stays too long can be deleted manually, but deleted data cannot be recovered.
+//!
+//! A snapshot from before 0.4.0 shows only which containers were written to. A replica that loads one reaps a parent
+//! that was kept for another reason, such as a kazoo lock, unless a client relies on it again first.
 
 use std::{
     collections::BTreeSet,

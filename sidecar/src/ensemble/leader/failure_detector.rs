@@ -6,9 +6,23 @@
 //! election needs a majority that has reached the same conclusion: the other members reject the pre-vote, which has no
 //! side effects.
 //!
-//! No guarantee depends on that lease (`docs/decisions/0008-leases-of-the-dead.md`).
+//! Waiting for the lease would block writes for about one election timeout after every crash, while the rest of a
+//! failover takes tens of milliseconds. Without any lease, a member that was partitioned would depose a working leader.
+//! To avoid split votes, the voters campaign in order of their ids, at intervals that are longer than an election.
+//!
+//! No guarantee depends on the lease, so a refusal by a firewall or through a wrong DNS record is safe. A write is
+//! acknowledged only when a quorum has it on disk in the leader's term. A keepalive or a linearizable read is confirmed
+//! by a quorum that has not elected another leader, unless the separate read lease covers the read, and that one is
+//! never discarded (`docs/decisions/0017-fewer-round-trips.md`). The next leader has everything that was committed at
+//! the confirmation, and grants each session a full timeout.
 //!
 //! A follower whose replication is stuck campaigns in the same way when the heartbeats stop: its leader is stepping down.
+//!
+//! openraft has no call that discards a lease, but `Raft::handle_transfer_leader` with another member as the target has
+//! that effect. The lease stays discarded for the term, even if the leader is alive after all.
+//!
+//! Limits: detection starts only after the kernel has freed the process's memory and reset its connections. An exit
+//! behind a proxy that keeps accepting connections is left to the election timeout.
 
 use std::sync::Arc;
 

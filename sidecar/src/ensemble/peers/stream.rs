@@ -2,8 +2,15 @@
 //!
 //! Each stream has its own TCP connection with length-prefixed messages (see `peer.proto`). They do not use HTTP/2: its
 //! flow control and framing are useless for a single stream, and every message would pass through one more task on each
-//! side (decision 0009). The task that polls a stream also reads and writes its socket. The TCP stack detects a
+//! side. The task that polls a stream also reads and writes its socket. The TCP stack detects a
 //! vanished peer, when sent data stays unacknowledged ([`PeerSockets`](super::socket::PeerSockets)).
+//!
+//! Heartbeats have their own stream, because linearizable reads and keepalives wait for them. Votes and snapshots are
+//! too rare for the cost of HTTP/2 to matter, so they use gRPC on the same port.
+//!
+//! `TCP_USER_TIMEOUT` and TCP keepalive replace the pings of HTTP/2. The former exists only on Linux, so other kernels
+//! report a dead connection after minutes, but elections do not depend on it. Both cover only one hop, so a proxy can
+//! hide a dead member. A stream is therefore also replaced when it makes no progress (`ensemble/watchdog.rs`).
 
 use std::{
     io,

@@ -8,6 +8,22 @@
 //! Limits: producers of entries wait once `queue_bytes` are queued. Apart from queued entries, memory holds
 //! `cache_bytes` of payloads and 16 bytes of index per entry. The threads `quorate-log` and `quorate-spares` exit on
 //! [`Log::close`], when the last handle is dropped, or on a failure.
+//!
+//! # Why the log is purpose-built
+//!
+//! Corruption must never be mistaken for a torn write. A log that repairs itself by dropping its tail silently loses
+//! acknowledged entries, and if two members do that, the ensemble loses them.
+//!
+//! The `raft-log` crate is as fast, but an adapter would need more code than this log, and would still depend on one
+//! maintainer's format. The adapter would have to add:
+//!
+//! - batching, because the crate syncs each request separately unless it delays them;
+//! - checksummed lengths, because the crate mistakes one flipped bit in a length for a torn write;
+//! - a fixed-width, checksummed vote that is ordered with the entries;
+//! - fault injection through a preloaded library, because the crate opens its own files.
+//!
+//! The loss of the last batch cannot be detected locally if its mark is destroyed too, as when a sector reverts after a
+//! sync, or if a crash prevented the mark from being written. The other members still have those entries.
 
 mod backlog;
 mod block;

@@ -2,7 +2,7 @@
 //!
 //! Where the file system supports it, writes use `O_DIRECT | O_DSYNC` and are durable when the system call returns.
 //! This takes half the CPU time of a write followed by a sync, and members that share a disk do not wait for each
-//! other's journal commits (decision 0010). Direct I/O writes whole blocks, so the last partial block stays in memory
+//! other's journal commits. Direct I/O writes whole blocks, so the last partial block stays in memory
 //! and is rewritten by the next append.
 //!
 //! Direct I/O is used only on Linux. Elsewhere, each write is followed by a sync (`F_FULLFSYNC` on Apple systems).
@@ -10,6 +10,24 @@
 //! `O_DSYNC` is trusted only for blocks that were written before, where no metadata changes. The first write to a block
 //! is followed by an explicit sync, because some kernels do not persist the extent metadata otherwise. To make that
 //! rare, a small write that reaches unwritten blocks also zero-fills the blocks ahead.
+//!
+//! The affected kernels are Linux 6.15 until commit `6b65028e2b51` in `fs/iomap`, on disks that have no write cache or
+//! support FUA. After a power loss, such blocks read as zeros, which looks like a torn write. On these kernels, a
+//! reflink copy of a running member's segment makes its writes unsafe. The extra sync has no measurable cost on other
+//! kernels. FUSE file systems have not been evaluated.
+//!
+//! # Sync latency
+//!
+//! Locks, elections and sessions consist of single writes that wait for their own sync, so the log keeps syncs short:
+//!
+//! - Creating or deleting a file makes a sync wait for the file system's journal, so purged segments are reused.
+//! - A sync waits for everything that was submitted to the disk before it, so snapshots slow down while the log is
+//!   active. Zeroing whole segments in advance would multiply the tail latency for the same reason.
+//! - A batch's mark would need a write of its own, so it is written with the next batch, or without a sync after 20 ms.
+//!   A batch with a vote is marked immediately, because no other member has a copy of the vote.
+//!
+//! The price of direct I/O is that uncached entries are read from the disk instead of the page cache. The buffered
+//! fallback writes the same format.
 
 use std::{
     fs::{File, OpenOptions},

@@ -16,6 +16,24 @@
 //!
 //! Limits: each client proposal holds a permit of the write scheduler in its completion. The member's own commands
 //! need none.
+//!
+//! # Forgotten streams
+//!
+//! A second copy of the no-op could revive a stream, and late copies of the following writes would then be applied
+//! again. The rule against that has these consequences:
+//!
+//! - A member whose connection breaks while its no-op is in flight needs one more disk write and connection before its
+//!   first write.
+//! - After a rejected entry, the leader proposes a no-op again only if it was in that entry.
+//! - A snapshot does not show how much of a forgotten stream was applied. A member that installs such a snapshot drops
+//!   its pending proposals, which disconnects their clients.
+//! - The tree keeps only the stream with the highest incarnation, whichever disk that belongs to, so the leader drops
+//!   the no-op of a replaced disk. A leader before 0.7.0 does not, so a member also sends nothing while its replica
+//!   shows another disk.
+//!
+//! Never renumbering a proposal would not suffice: a revived stream still repeats a write under its original number,
+//! and clients would have to reconnect. A tree that never forgets would need a feature level, and another rule below
+//! that level.
 
 use std::collections::VecDeque;
 
