@@ -1,4 +1,4 @@
-//! The recorded results of a suite: a CSV file with one line per case and run, oldest first.
+//! The recorded results of a suite: a CSV file with one line per case, which `.ci/micro --record` replaces.
 
 use std::{
     fs::{self, OpenOptions},

@@ -6,7 +6,7 @@
 //!
 //! This crate is not part of a release. To put load on an ensemble, use `quorate bench`.
 //!
-//! The output compares each case with its last result in `docs/bench-history`, and prints a `GREW` line if the
+//! The output compares each case with its result in `sidecar/micro/baseline`, and prints a `GREW` line if the
 //! instruction count grew by more than 5%. `QUORATE_MICRO_RECORD=<directory>` appends the results to `<suite>.csv` in
 //! that directory. `QUORATE_MICRO_ONLY=<words>` selects the cases whose names contain one of the comma-separated words.
 
