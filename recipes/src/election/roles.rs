@@ -46,6 +46,27 @@ tokio::task_local! {
 ///     roles.as_leader("relay", async |leadership| Ok(leadership.token().get())).await
 /// }
 /// ```
+///
+/// # When a role moves
+///
+/// A call in the starter waits up to 25 s for a holder. Each attempt of an HTTP call then has the usual 10 s. During a
+/// deploy, admitted requests have the drain and the shutdown timeout, 20 s by default.
+///
+/// | Event | Result |
+/// |---|---|
+/// | No holder is reachable when the wait is over | The call fails with the cause, such as a failure of TLS, a lost quorum, a holder that is not registered, or an unknown role. `Problem` sends 503. |
+/// | The holder stops being ready, or a partition moves | Admitted requests get at least the shutdown timeout |
+/// | The leader or partition task finishes or fails | Admitted requests get its `grace` period |
+/// | The role is lost | The work is dropped immediately |
+/// | The caller disconnects | The work finishes |
+/// | The holder crashes | Requests in flight fail, unless they are idempotent. Later ones wait for the next holder, which starts late after repeated crashes. |
+/// | The holder is paused | Until its session expires, calls still go to it, and wait until it resumes or they time out |
+///
+/// # How roles are published
+///
+/// Each instance lists its roles in its metadata, as `quorate.leads` and `quorate.owns.GROUP`, and those that it
+/// competes for as `quorate.candidacies`. An instance writes at most 100 kB of these lists per second, and does not
+/// publish a list of more than 64 KiB.
 #[derive(Clone, Debug)]
 pub struct Roles {
     /// Does not keep the session open.
@@ -73,6 +94,20 @@ pub struct Roles {
 ///     roles.as_leader("relay", async |_| Ok(tokio::fs::write("outbox", "").await?)).await
 /// }
 /// ```
+///
+/// # Refusals in the starter
+///
+/// The starter records `NotHeld` with the request. Its refusal has the status 421 or `FAILED_PRECONDITION`, and the
+/// header [`RoleError::HEADER`]. If a streamed request body cannot be sent again, the caller receives the refusal.
+///
+/// - A handler can also recover from `NotHeld`, for example with a cached value or a redirect. A response below 400, or
+///   with the gRPC status `OK`, is sent unchanged.
+/// - A request that has acquired a lock, or has worked under another role, is never refused. It fails with the
+///   handler's error, or with 504. To use both, require the role first, and take the lock inside its work.
+/// - The record does not follow `tokio::spawn`. Call `as_leader`, `as_owner` and `Locks::run` in the handler itself,
+///   and spawn the futures that they return. A lock that a spawned task acquires does not prevent a later refusal. A
+///   `NotHeld` from such a task counts only if it is converted directly into `Problem` or `tonic::Status`, and if no
+///   spawned task of the process has started work under a role or a lock meanwhile.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoleError {

@@ -112,6 +112,10 @@ impl JobControl {
     /// The request runs at most once, after any run in progress, and even if the job is paused or its schedule is `-`.
     /// If the job does not exist yet, this waits for its first replica.
     ///
+    /// The request also waits for ShedLock's lock, and is not retried even with `until_done`. The run's `due()` is its
+    /// start time, and its `is_requested()` is true. Ctrl-C withdraws a request of `quorate job run` that has not
+    /// started. If the requesting process is killed, the request remains until its session expires.
+    ///
     /// # Errors
     /// Returns [`ControlError::NotStarted`] or [`ControlError::NotFound`] if `deadline` completes first. After any
     /// other error, the run may have started.
@@ -228,6 +232,16 @@ impl JobControl {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// If the clocks of a replica and the ensemble's leader are an hour ahead, as on one host with an embedded member,
+    /// the job runs its due times an hour early. After you correct the clocks, it does not repeat them, so it stops for
+    /// an hour. The leader's clock alone has that effect on a job that is created or resumed meanwhile.
+    ///
+    /// While the job is more than a minute ahead and would lose a due time by waiting, its replicas log
+    /// `job waits for a time in the future`, and `quorate check` and `quorate job show` report it as `overdue`. A daily
+    /// job that ran an hour early loses none, so it is not reported.
+    ///
+    /// If the job uses ShedLock and Java wrote its lock, it still waits for the stored time.
     ///
     /// # Errors
     /// Returns an error if there is no such job, or a request fails.

@@ -45,6 +45,37 @@
 //! unfinished writes then fail instead of continuing in the next session, when another client may hold the lock.
 //! [`Hold`](crate::Hold) describes how to detect a loss and how to fence off late writes.
 //!
+//! | Event | Effect on the lock | `LostReason` |
+//! |---|---|---|
+//! | A connection drops or a member fails, and the client reconnects in time | Still held, with the same token | |
+//! | The client cannot reach a quorum, or is paused, for nearly the session timeout | Lost before another client can acquire it | `LocalDeadline` |
+//! | An operator expires the session, or deletes the holder's node | Lost; the holder is notified shortly after the next one starts | `SessionExpired`, `NodeDeleted` |
+//! | The client loses the permission to read the lock, or the server keeps rejecting its check for another reason | Lost; the next holder starts when the guard is dropped | `PermissionDenied`, `Unobservable` |
+//! | An incompatible recipe uses the same path | Lost shortly after its contender arrives | `Disregarded` |
+//! | The client is closed | Released, and reported to the guard as lost | `ClientClosed` |
+//! | The holder's process crashes | Released when the session expires | |
+//!
+//! A waiter that loses its session does not fail. It rejoins the queue at the back and keeps waiting until its timeout.
+//!
+//! Where `guard.scope` does not fit, await `guard.lost()`, which returns the reason. Blocking code can check
+//! `guard.is_held()`, which does no I/O. Pass `guard.cancellation()` to tasks that you spawn, because `scope` does not
+//! stop them.
+//!
+//! # Many waiters
+//!
+//! The server keeps the wait queue in order and notifies the next holder, so waiting costs the same with 10 or 10,000
+//! contenders. This also applies to elections, read-write locks and semaphores. ZooKeeper clients list the whole queue
+//! instead.
+//!
+//! When the next waiter for a mutex uses the same client, it starts as soon as the holder has finished, without waiting
+//! for the release to commit. A few replicas with bursts of requests for one key therefore pass the lock on many times
+//! per commit. The order of arrival stays the same, every holder has its own fencing token, and its reads through that
+//! client include what the earlier ones wrote. A cache may not.
+//!
+//! This happens after `Locks::run` work that returns `Ok`, and after `guard.release()`. Every other handover takes one
+//! commit: to another client, or after an error, a panic, a timeout or a dropped guard. Work of `Locks` that did not
+//! return also keeps its lock for the [release delay](Locks::release_delay).
+//!
 //! # Compatibility
 //!
 //! The node layout of a mutex is that of Curator's `InterProcessMutex`. Each contender creates an ephemeral sequential child named
@@ -91,6 +122,23 @@ use crate::{
 ///
 /// Creating or cloning a `Mutex` is cheap and sends no request. See the [module documentation](crate::lock) for an
 /// example.
+///
+/// | To | Use |
+/// |---|---|
+/// | Wait without a time limit | `mutex.lock().await` |
+/// | Acquire the lock only if it is free | `mutex.try_lock().await`, which returns `None` if it is not |
+/// | Fail at a strict deadline, whatever the cause | `mutex.lock().timeout(duration).await`, which returns `Error::Timeout` |
+/// | Stop waiting at shutdown | `.cancel_on(&token)`, or drop the future |
+/// | Report progress while waiting | `.on_position(callback)` or `.on_event(callback)` |
+/// | Describe the holder to operators | `.data(HolderInfo::current().task("nightly report"))` |
+/// | See the holder and the waiters | `mutex.holder().await` and `mutex.queue().await` |
+/// | Hold the lock from several tasks | `guard.share()`, which returns a cloneable guard |
+/// | Ask the holder to release | `mutex.revoke(&holder).await`; the holder awaits `guard.revocation_requested()` |
+///
+/// Acquiring or releasing a free lock takes one round trip and one commit, even for a new path (from feature level 7).
+///
+/// A wait without a time limit whose future is not polled, as in a buffered stream, keeps its position, and then the
+/// lock.
 #[derive(Debug, Clone)]
 pub struct Mutex {
     queue: WaitQueue,

@@ -39,6 +39,12 @@ use crate::{
 ///
 /// See [`Lock`] for options, errors and cancel safety. The request fails with [`quorate::Error::BadArguments`] if there
 /// is no mutex, or if the mutexes belong to different clients or namespaces.
+///
+/// In byte order, `10` comes before `9`. Code that takes the same mutexes one at a time must use that order too.
+///
+/// A request that finds a busy mutex releases the later ones after a round trip. During that time, a `try_lock` of a
+/// later one returns `None`, although no work runs under it. If a skipped run matters, use [`Lock::try_for`] with a
+/// short wait.
 pub fn lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Lock<MultiGuard> {
     request_all(mutexes, |guard| MultiGuard { guard })
 }

@@ -191,6 +191,10 @@ impl Locks {
     /// The work inherits the caller's span, but not its task-local values. It runs on the caller's runtime, which must
     /// outlive it. An [`App`](crate::App) [ensures that](crate::app#shutdown) for the workers of its server.
     ///
+    /// Work can call `run` for another key. Take the keys in the [same order](crate::lock_all) everywhere, or two
+    /// requests wait for each other until one is [busy](LockError::Busy). If you know the keys in advance, use
+    /// [`Keys::all`].
+    ///
     /// # Errors
     ///
     /// Returns the error of the work, or a [`LockError`] converted into that type. A failed release is retried, and does

@@ -21,6 +21,9 @@ use quorate::LostReason;
 /// assert_eq!(advice(&LockError::unavailable("/locks/orders/42", quorate::Error::Closed)), "nothing was charged");
 /// assert_eq!(advice(&LockError::panicked("/locks/orders/42")), "check the order before you retry");
 /// ```
+///
+/// If `?` follows a call of `run` or `run_in_place`, the compiler cannot infer the error type of a closure, and reports
+/// E0282 or E0283. Name the type, as in `Ok::<_, StatusCode>(())` or `anyhow::Ok(())`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {

@@ -41,6 +41,8 @@ use crate::{
 /// A writer's fencing token is higher than those of all earlier holders. Concurrent readers have different tokens.
 ///
 /// The node layout is that of Curator's `InterProcessReadWriteLock`, with which the lock can share a path.
+///
+/// A `Mutex` at the same path acts as a writer for Rust clients, but Curator's read-write lock ignores it.
 #[derive(Debug, Clone)]
 pub struct RwLock {
     readers: WaitQueue,

@@ -38,6 +38,15 @@ use crate::{
 ///
 /// The node layout is that of Curator's `InterProcessSemaphoreV2`, with which the semaphore can share a path. It does
 /// not exclude a [`Mutex`](crate::Mutex) or [`RwLock`](crate::RwLock) at the same path.
+///
+/// Waiters for one permit are granted together, and other requests one at a time. Handing over a permit takes two
+/// commits, so with very few permits a semaphore is slower than a `Mutex`.
+///
+/// [`Semaphore::try_acquire`] can pass a large request until that request is first in the queue. Curator's requests for
+/// several permits can deadlock.
+///
+/// If the first waiter crashes, later waiters wait until its session expires. If one node of a guard's permits is
+/// deleted, all of its permits are lost.
 #[derive(Debug, Clone)]
 pub struct Semaphore {
     permits: Permits,

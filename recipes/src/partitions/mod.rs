@@ -30,6 +30,24 @@
 //! The work on all other partitions continues without interruption. A partition that keeps failing
 //! [moves to another replica](Partitions::try_run). One whose replicas keep crashing
 //! [starts after a delay](crate::task#crashes).
+//!
+//! The assignment is stored because rendezvous hashing, which would need no state, is uneven for a few dozen
+//! partitions. The remainder goes to random replicas, so many small groups spread over all of them.
+//!
+//! A starting replica joins only when each replica in the group has responded to a probe or left, so that repeated
+//! restarts cannot take one share each. After a crash, that takes until the session expires. A replica whose runtime is
+//! blocked delays a start by two session timeouts.
+//!
+//! # Failures
+//!
+//! | Event | Result |
+//! |---|---|
+//! | The task returns | The replica releases the partition, and acquires it again after a backoff of up to 5 s. |
+//! | The task returns an error or panics | The same, and the failure is logged and counted. After three in a row, the partition moves. |
+//! | The replica crashes | Its partitions move when its session expires. |
+//! | The replica loses its session | Its tasks are aborted before a timeout lets another replica start. It rejoins the group when it reconnects. |
+//! | The ensemble loses its quorum | All tasks are aborted within the session timeout, and restart when the quorum returns. |
+//! | The disks are nearly full | Running tasks continue. Partitions move or start only after space has been freed. |
 
 mod assignment;
 mod cooldown;

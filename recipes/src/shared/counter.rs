@@ -59,6 +59,8 @@ impl Counter {
 
     /// Adds `delta`, which can be negative, and returns the new count. Fails with [`Error::Overflow`] instead of
     /// wrapping around.
+    ///
+    /// Curator's `DistributedAtomicLong` does wrap around.
     pub async fn add(&self, delta: i64) -> Result<i64> {
         let added = self.batcher.submit(Update::Add(delta)).await?;
         added.map_err(|count| Error::Overflow { path: self.path().to_owned(), count, delta })

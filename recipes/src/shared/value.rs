@@ -117,6 +117,8 @@ impl<T> SharedValue<T> {
     ///
     /// `change` runs again whenever another client has written first, so it should have no other effects.
     ///
+    /// An update makes at most 1,000 attempts. If the node is deleted, the value starts again from its default.
+    ///
     /// # Errors
     /// Returns [`Error::Contended`] if other clients keep writing first, [`Error::Decode`] or [`Error::Encode`] for
     /// invalid data, or the client's error. Nothing was changed, unless [`Error::is_unknown_outcome`] is true.

@@ -59,6 +59,21 @@ impl TaskKind {
 }
 
 /// The state of a task on one replica. If several apply, the most severe one is reported.
+///
+/// An error that the work of `Locks::run` returns belongs to its caller, and is often an ordinary result, such as an
+/// unknown order. It does not affect the task's state, and is logged only if the caller has left.
+///
+/// In the starter, the loop that runs a leader task, partitions or a job is a background task of its own, with a name
+/// such as `quorate.jobs.report`.
+///
+/// Failures that are more than 10 minutes apart are not consecutive, except those of a job.
+///
+/// `quorate check` and the console see the state only if the replica may still write its report to
+/// `/tasks-status/SERVICE`. `/livez` needs no permission. If the replica's credentials are rejected, it cannot write
+/// that report, so only `/livez` and [`statuses`](super::statuses) show the state.
+///
+/// A task is reported as `blocked` if it is still running one second after it was aborted, or if its runtime has not
+/// run a new task for one session timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

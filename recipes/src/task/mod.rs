@@ -20,7 +20,25 @@
 //!
 //! If a replica crashes, its leader task, partition or job moves on immediately. If the next replica crashes within a
 //! minute too, the one after it waits for two session timeouts, and each further crash adds another, up to a minute.
-//! A task that kills its process therefore cannot stop all replicas together. This needs servers of 0.5.0 or later.
+//! A task that kills its process can still stop two replicas together. The delay needs servers of 0.5.0 or later.
+//!
+//! The waiting replica holds the lock, logs an error, reports the task as `crashing`, and keeps serving requests. The
+//! delay is counted from the expiry of the last holder's session. It starts at two timeouts to make up for the
+//! immediate first failover. The count is reset when the task has been able to run for a minute. A crash does not count
+//! as a failure.
+//!
+//! The server cannot see why a process has gone, so it counts each expiry of a holder's session, even one that an
+//! outage causes. There are four exceptions:
+//!
+//! - An expiry on request does not count, whether it comes from `quorate session expire` or from a test's
+//!   `expire_session`. If the session owns more than 1,024 ephemeral nodes, this applies only to the locks and
+//!   elections among the first 1,024 that are deleted.
+//! - A holder that was dead before it could start the task does not count. Replicas that are killed together therefore
+//!   count as at most two crashes.
+//! - A job is delayed only if its last two runs were lost.
+//! - An ensemble for development, such as `quorate dev`, has no delay.
+//!
+//! To test the delay, let a session time out, for example with `Client::abandon`.
 
 mod apps;
 mod attempt;

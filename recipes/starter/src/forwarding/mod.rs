@@ -51,6 +51,41 @@ use crate::{
 ///     Ok(boot.service(boot.roles()).route("/flush", flush))
 /// }
 /// ```
+///
+/// A replica that refuses the request passes it to the holder as a transparent proxy. The holder receives it as the
+/// caller sent it, with the same version of HTTP. Bodies, trailers, event streams and WebSockets are streamed in both
+/// directions, and redirects go to the caller.
+///
+/// Only the wait for a holder has a time limit, after which the caller receives 503. It is 25 s, or
+/// `quorate.calls.NAME.timeout` for the service's own name. If the replicas serve TLS, they connect to each other with
+/// `quorate.calls.tls`, which needs no Cargo feature.
+///
+/// These differences from a direct request remain:
+///
+/// - **Middleware and extractors run on both replicas,** and so does the handler up to `as_leader`. Only the holder's
+///   changes to the request and the response take effect.
+/// - **The peer is the forwarding replica,** in `ConnectInfo` and for TLS. `CallerAddress` has the original address, if
+///   that replica connects from the address that it has registered. Headers such as `X-Forwarded-For` are unchanged.
+/// - **Some headers change.** The request gains `Via`, `quorate-instance` and `quorate-forwarded`, and the trace
+///   context names the forwarding span. These count toward the limit of 100 headers in HTTP/1. Hop-by-hop headers, such
+///   as `Connection` and those that it lists, are removed in both directions. For `OPTIONS` and `TRACE`, `Max-Forwards`
+///   is decremented.
+/// - **Some requests are refused instead.** These have `quorate-forwarded` or an exhausted `Max-Forwards`, or the
+///   replica could not keep their body.
+/// - **The replica keeps a copy of the body** until the response starts: what its handler has read, and 4 MiB more. A
+///   handler may read 16 MiB before it requires the role, or twice a `DefaultBodyLimit` that is set outside
+///   `forwarding.route`, or 256 MiB if that limit is disabled. A middleware outside the route may read 3 MiB.
+/// - **`100 Continue` is sent after one second** if the holder has not responded by then. Without `Expect`, a response
+///   that precedes the end of a large HTTP/1 upload can become 502, where a direct caller would see a broken
+///   connection.
+/// - **A lost holder results in 502** when its connection fails or its session expires. A read goes to the next holder
+///   instead, and so does a `PUT` or `DELETE` whose connection has failed. A response that has started breaks off, but
+///   stalls for as long as the holder is only paused.
+/// - **The forwarding replica can shut down too.** Its requests then wait for a holder for at most half of the shutdown
+///   timeout. It waits for forwarded streams until that timeout, because the handler's `Shutdown` is that of the
+///   holder.
+/// - **Each connection of a caller has its own connection to the holder.** The default connection limit of a service
+///   that forwards is therefore half as high.
 #[derive(Clone, Debug)]
 pub struct Forwarding(Arc<Proxy>);
 
