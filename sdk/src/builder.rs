@@ -49,6 +49,42 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 /// [`Client::with_connector`].
 ///
 /// Awaiting the builder is the same as calling [`ClientBuilder::connect`].
+///
+/// # Leaving a silent server
+///
+/// The client leaves a server that hangs, is cut off from the quorum or no longer applies the log:
+///
+/// 1. While a request is waiting, the client sends a heartbeat at least every 500 ms. If one is overdue, the client
+///    probes its endpoints over new connections. That includes the current one, because only the connection may be
+///    broken.
+/// 2. A server passes the probe by catching up with the leader. If the heartbeat is answered first, the client stays.
+///    Slow disks delay heartbeats only if the client's waiting writes exceed the server's backlog.
+/// 3. The client resumes its session on the server that has passed, and uses the old connection until that has
+///    succeeded. `client.states()` reports a short suspension.
+///
+/// A client that only waits for a lock or a watch event moves after a tenth of its session timeout plus about a second.
+/// If no server passes, the client reconnects two thirds of the timeout after its last renewal.
+///
+/// On a slow link, a heartbeat waits behind other traffic. It is not overdue while replies to earlier requests are
+/// still arriving, or while the oldest request is being uploaded. A large upload adds at most the time that it takes at
+/// 2 Mbit/s, which is 4 s for 1 MiB.
+///
+/// # Slow or failing DNS
+///
+/// A client resolves all of its endpoints in the background, when it connects and once a minute. If a lookup fails or
+/// takes more than 50 ms during a reconnect, the client dials the last known addresses, and adds the new ones when they
+/// arrive.
+///
+/// A last known address leads only to the ensemble that the client already knows. Administrative requests, and the
+/// Python and Node.js libraries, rely on the server's certificate instead. Without TLS, they wait for DNS, except to
+/// renew a lock, which no other server can grant.
+///
+/// # Unresponsive addresses
+///
+/// A client tries the addresses of its endpoints in random order. If one has not responded within 250 ms, the client
+/// also tries the next, and uses the first that responds. Each stale DNS record, failed host or paused member therefore
+/// delays a new connection by 250 ms. While such attempts are pending, the client keeps retrying the members that have
+/// refused it. The `quorate` command treats the addresses of a host name in the same way.
 #[derive(Debug, Clone)]
 #[must_use = "a builder does nothing until you call `connect` or `build`"]
 pub struct ClientBuilder {
@@ -96,6 +132,10 @@ impl Client {
     ///
     /// An endpoint can also be the Unix socket of a sidecar on this host, as in `unix:///run/quorate/client.sock`, which
     /// provides [crash detection](ClientBuilder::crash_detection).
+    ///
+    /// Write a relative socket path as `unix:client.sock`, and percent-encode spaces and commas. The socket's directory
+    /// must exist, and must not be the server's data directory. The server replaces a stale socket, and keeps a lock
+    /// file, `client.sock.lock`, next to it.
     pub fn builder(seeds: impl IntoSeeds) -> ClientBuilder {
         ClientBuilder::new(seeds)
     }
@@ -186,6 +226,17 @@ impl ClientBuilder {
     /// ```
     ///
     /// ACLs and access policy rules that match on the client's address or certificate must allow it on both routes.
+    ///
+    /// | If the preferred sidecar | The client |
+    /// |---|---|
+    /// | is down or not ready, or the connection breaks | switches to the fallback immediately. |
+    /// | shuts down | switches immediately, so the shutdown is not delayed. If no other server responds within a second, the client returns to the sidecar. |
+    /// | hangs, is cut off from the quorum, or is stalled | switches within 2.5 s. When connecting, it waits for the sidecar for a tenth of the timeout, at most 1 s. |
+    /// | recovers | switches back. It probes every 1 to 1.5 s, and `client.states()` reports a short suspension with the reason `Returning`. |
+    /// | reports that it is ready but rejects the session | stays on the fallback and doubles the delay before each further attempt, up to 60 to 90 s. |
+    ///
+    /// A plaintext route does not use the certificate of the client. A token identifies the client in the same way on
+    /// both routes.
     pub fn fallback(mut self, seeds: impl IntoSeeds) -> Self {
         self.fallback = seeds.into_seeds();
         self
@@ -211,6 +262,9 @@ impl ClientBuilder {
     /// wildcard. It must be reachable from this client and, with TLS, named in the member's certificate. Observers and
     /// servers before 0.3.0 report only peer addresses, so the client assumes that those hosts use the configured port.
     /// Discovered endpoints use TLS if a configured one does. With a fallback, both port and TLS follow the fallback.
+    ///
+    /// A server cannot change whether the client uses TLS. Loopback addresses are ignored unless the ensemble runs on
+    /// the client's host.
     pub fn follow_members(mut self, follow: bool) -> Self {
         self.follow_members = Ok(follow);
         self
@@ -220,6 +274,19 @@ impl ClientBuilder {
     ///
     /// The ensemble clamps the value to between 2 and 20 ticks.
     /// [`SessionView::negotiated_timeout`](crate::SessionView::negotiated_timeout) returns the result.
+    ///
+    /// The SDK sends at least ten heartbeats per timeout from its own threads, so a busy application runtime does not
+    /// delay them. Each acknowledged heartbeat renews the client's *lease*: the period during which the session is
+    /// certain to be alive. The lease lasts for the session timeout, counted from when the heartbeat was sent, minus a
+    /// safety margin. The margin is a tenth of the timeout, but at least 500 ms and at most a third of the timeout.
+    ///
+    /// A server acknowledges a heartbeat only after the leader has renewed the session and the server has applied
+    /// everything that the leader had committed at that time. A client therefore cannot keep its lease on a *stalled*
+    /// replica, one that no longer applies the log, where it would miss the deletion of its lock. A stalled server
+    /// rejects new sessions, and redirects its clients after half of the session timeout.
+    ///
+    /// The leader expires a session when the timeout plus an eighth has passed since the last renewal, because members
+    /// limit how often they forward renewals.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = Ok(timeout);
         self
@@ -236,6 +303,18 @@ impl ClientBuilder {
     /// let client = quorate::Client::builder("unix:///run/quorate/client.sock").crash_detection(false).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// This needs Linux 5.4 or later. The SDK passes a pidfd of its process, which works across PID namespaces, so
+    /// containers need to share only the socket's directory. The sidecar has no proof of an exit in these cases, so the
+    /// timeout applies:
+    ///
+    /// - The process is stopped or hangs, or it closes the connection or calls `exec` and keeps running.
+    /// - The process exits after the session has moved to a TCP endpoint, or while the sidecar is down, or the host
+    ///   fails.
+    /// - The client connects through a proxy, or runs on macOS or in a sandbox without pidfds.
+    ///
+    /// The expiry waits, at most until the timeout, while a forked child still has the connection or the sidecar cannot
+    /// reach a quorum.
     pub fn crash_detection(mut self, enabled: bool) -> Self {
         self.crash_detection = Ok(enabled);
         self

@@ -53,6 +53,13 @@ const TLS_PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// The session and the threads of a client stay with the process that created it. In the child of a fork, its requests
 /// fail with [`Error::Config`], and its existing watches receive no events. Create a new client there.
+///
+/// # Many ephemeral nodes
+///
+/// Ephemeral nodes are deleted oldest first, in groups of 1,024 that never split the nodes of one transaction. A child
+/// watch can fire for each group, and another client can acquire one of the session's locks while its registration is
+/// still listed. An expiring session's connection closes with the first group. With a million nodes, closing or
+/// resuming the session may fail with a lost connection or a no-quorum error, and a retry gets the result.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) core: Arc<Core>,

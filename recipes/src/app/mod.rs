@@ -50,6 +50,11 @@
 //! the latter, so the choice survives a restart with the same id. Deleting the override node, or writing `UP` to the
 //! instance's node, removes the override.
 //!
+//! Under an access policy, the copy needs write access to `<root>-overrides/<service>`, or the edit lasts only until a
+//! restart. `quorate service disable` and `Registry::set_status` set the status. The latter also works for Spring
+//! instances, until they register again. `quorate create --parents` can create the override while the instance is
+//! stopped.
+//!
 //! Losing the ensemble after the first registration does not affect readiness. Otherwise, an outage of the ensemble would
 //! take all services down. For the same reason, [`Health::liveness`] does not depend on the ensemble.
 //!
@@ -73,6 +78,29 @@
 //! is asked to stop in the first step, and is awaited like a request in flight. So is the work of
 //! [`Locks::run`](crate::Locks::run) whose caller has disconnected. Work that the handlers depend on can
 //! [stop after them](Running::outlasting_requests), which adds up to [`App::stop_within`] to the shutdown.
+//!
+//! A server such as actix-web drops the runtimes of its workers when it stops, along with their tasks and connections.
+//! The third step therefore also waits for the tasks that hold the guard of their work. A runtime that stops without
+//! waiting for `App` drops the work on it, which is logged. That happens if actix-web handles signals itself, or if a
+//! temporary runtime is dropped after its caller has timed out.
+//!
+//! # Equivalents of the settings of the starter
+//!
+//! Most starter settings are builder methods of the same name, such as `run_within`, `grace` and `on_overrun`. These
+//! differ:
+//!
+//! | Starter setting | Method | Default without the starter |
+//! |---|---|---|
+//! | `quorate.drain` | `App::drain_for` | 5 s |
+//! | `spring.lifecycle.timeout-per-shutdown-phase` | `App::stop_within` | 15 s |
+//! | The same, less one second | `JobBuilder::grace` | 10 s |
+//! | `quorate.calls.NAME.wait` | `wait_up_to` on the middleware or channel | Zero |
+//! | `quorate.calls.NAME.timeout` | The timeout of each request | None, so always set one |
+//! | `quorate.cache-dir` | `cache_in` on settings, views and caches | No cache |
+//! | `quorate.start-offline: defaults` | `optional` on settings and views | Off |
+//!
+//! To start without the ensemble, also create the client with `build()`, and set `App::ready_offline_after` so that the
+//! readiness probe passes before the service has registered.
 
 mod check;
 mod connectivity;
@@ -106,6 +134,10 @@ use crate::{
 /// Runs a service: registers it, checks its health, and shuts it down gracefully. See the [module documentation](self).
 ///
 /// The type parameter only carries the lifetime of what the health checks borrow. It never needs to be written.
+///
+/// Without `App`, `Registry::spring(&client).register(instance)` registers an instance that has no health checks and no
+/// persistent status override. `Registry::register_with_health` has the override, and takes the results of your own
+/// checks.
 #[derive(Debug)]
 #[must_use = "the service does not start until `run` is awaited"]
 pub struct App<C = Check<'static>> {

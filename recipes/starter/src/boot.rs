@@ -93,6 +93,9 @@ impl Boot {
     /// sold.add(3, &[KeyValue::new("region", "eu")]);
     /// # }
     /// ```
+    ///
+    /// Give a histogram in seconds its own buckets with `with_boundaries`. The starter does not install a global meter
+    /// provider.
     #[cfg(feature = "otlp")]
     pub fn meter(&self) -> opentelemetry::metrics::Meter {
         self.metrics.meter()

@@ -85,6 +85,10 @@
 //! - `testing`: adds the `testing` module, which runs the wiring against an external server.
 //! - `embedded`: compiles the server, to run a member inside the service (`quorate.member.*`) or its tests. It includes
 //!   `testing`.
+//!
+//! A service with the default features compiles about 225 crates, and the recipes alone about 140.
+//! `default-features = false` removes the 20 or so that export telemetry. `cargo update idna_adapter --precise 1.1.0`
+//! replaces another 20, which parse international domain names, with five smaller ones.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]

@@ -60,6 +60,11 @@ const INTERRUPTED: Class =
 ///
 /// 409 and 503 mean that the failed operation had no effect. The handler's earlier operations are not undone.
 /// A caller that uses Quorate does not retry 502 and 504, or their gRPC codes.
+///
+/// The error of a 409 is logged at the debug level. Logs and spans also omit the fragment of a URL.
+///
+/// Unknown paths, unsupported methods and the rejections of axum's extractors also become problems. A handler's own
+/// responses are unchanged, unless they are identical to axum's, such as a 405 without a body or an `Allow` header.
 #[derive(Debug)]
 pub struct Problem {
     status: StatusCode,

@@ -61,6 +61,23 @@ const MIGRATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 ///
 /// Leaders and partitions run, and job runs start, only while the service is ready. A name consists of ASCII letters, digits, `-` and
 /// `_`. If a name is invalid or repeated, or its settings are invalid, the service fails to start.
+///
+/// # Request metrics
+///
+/// | Metric | Labels |
+/// |---|---|
+/// | `http_server_request_duration_seconds` | `http_request_method`, `http_route` (the template), `http_response_status_code`, `url_scheme` |
+/// | `http_client_request_duration_seconds` | `http_request_method`, `server_address`, `server_port`, `http_response_status_code` |
+/// | `rpc_server_call_duration_seconds` | `rpc_system_name`, `rpc_method`, `rpc_status_code`, and the deprecated `rpc_response_status_code`, `rpc_service` and `rpc_grpc_status_code` |
+///
+/// With the `otlp` feature, these histograms include the buckets that OpenTelemetry advises. A server error also has
+/// `error_type`. An unknown route, method or service is `_OTHER`, and so is a gRPC method until its handler has
+/// responded once. If the caller disconnects, the status is 499, or `CANCELLED` for gRPC. A request is measured and
+/// traced until its response headers, so a later failure of a stream is not counted.
+///
+/// A call with the client of `boot.http` is measured once, including its retries, unless it is cancelled. Its address
+/// and port are those of its URL, such as `stock` and 80, not those of an instance. If it fails, `error_type` is the
+/// 4xx or 5xx status, `timeout` or `_OTHER`.
 #[must_use = "return the service from the wiring function"]
 pub struct Service<S = ()> {
     state: S,
@@ -267,6 +284,9 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
     /// Adds a task that runs on every replica, ready or not, and is restarted after an error or a panic. Its token is
     /// cancelled when the requests, leaders, jobs and partitions have finished, so it can still flush what they produced.
     /// See [`Running::spawn_restarting`].
+    ///
+    /// A failure during the shutdown is only logged, so use [`Service::on_shutdown`] if it must change the exit code.
+    /// The work of `Locks::run` whose caller has disconnected can outlast the tasks.
     pub fn task<F, E>(self, name: &str, task: impl Fn(S, CancellationToken) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -296,6 +316,9 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
     /// service.migration("schema", |db, _lock| async move { db.migrate().await })
     /// # }
     /// ```
+    ///
+    /// A replica that waits for its turn is live, but not ready. An outage longer than the session timeout drops the
+    /// work partway. A migration needs the ensemble, even with an offline start.
     pub fn migration<F, E>(self, name: &str, work: impl FnOnce(S, SharedGuard) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,

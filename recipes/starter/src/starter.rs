@@ -64,6 +64,96 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 ///     Starter::new().file("config/orders.yml").set("server.port", 9000).telemetry().main(orders)
 /// }
 /// ```
+///
+/// # Slim images
+///
+/// A service needs only its binary, the libraries that `ldd` lists, and its settings. It runs with a read-only root and
+/// as a user without a name.
+///
+/// | Missing from the image | Effect |
+/// |---|---|
+/// | CA certificates | Plaintext calls and exports work. Calls over TLS trust only `quorate.calls.tls.ca`. A reqwest client that you build yourself fails if reqwest has rustls |
+/// | Time zones | Jobs use the database that is compiled into the binary |
+/// | A writable `/tmp` | An embedded member needs only its `data-dir`. Without its private socket, the service reaches it over TCP |
+/// | `/etc/hostname` | None, because the host name comes from the kernel |
+///
+/// # The registered address
+///
+/// A service registers the first of these that exists:
+///
+/// 1. `QUORATE_ADVERTISE`, as `host`, `host:port` or `[ipv6]:port`. Include the port if a container publishes another
+///    port than the one it listens on.
+/// 2. The setting `spring.cloud.zookeeper.discovery.instance-host`.
+/// 3. `POD_IP`, which Kubernetes can set from `status.podIP`.
+/// 4. The listen address, unless it is a wildcard such as `0.0.0.0`.
+/// 5. The only non-loopback address of the machine.
+/// 6. The source address of the route to the ensemble, if an endpoint or a fallback is neither loopback nor a Unix
+///    socket.
+/// 7. The source address of the default route.
+/// 8. `127.0.0.1`, if the ensemble is `quorate dev` or a member in development mode.
+///
+/// Steps 5 to 7 consider IPv6 only if the machine has no IPv4 address apart from its container bridges. The last three
+/// cover a machine with Docker, a VPN or no network, and the service logs its choice. If none applies, startup fails
+/// with an error that lists the machine's addresses. A running service keeps its address. If callers use a private
+/// network, but the service has a local sidecar and a public default route, set `QUORATE_ADVERTISE`.
+///
+/// The starter listens on IPv4 and IPv6 by default. If `server.address` excludes `POD_IP`, the start fails. The first
+/// two choices are not checked, because a proxy or a container runtime can translate them.
+///
+/// # Starting without the ensemble
+///
+/// With `quorate.cache-dir` and `quorate.start-offline`, a service can start from its last known state. Each
+/// configuration, view and cache has one file in the directory. The file is written at startup, at most once a second
+/// after a change, and when the client closes. It is used only if no member responds within three seconds of a start.
+///
+/// - The files contain all values of the settings, so caching is off by default. Each file has mode 0600. Defaults and
+///   environment variables are not saved, and are applied again at each start.
+/// - Files are replaced atomically, so replicas can share a directory. Programs that use different ensembles or client
+///   namespaces must not, because a file is identified only by the paths that it covers.
+///
+/// With `start-offline: defaults` and no file, settings start from their defaults and views start empty. Both log a
+/// warning, are stale, and write no cache file until they have read the ensemble. An existing cache file takes
+/// precedence.
+///
+/// | Event | Result |
+/// |---|---|
+/// | No member responds, and there is a file | The program starts from it and logs a warning. `freshness()` reports the data as stale since that start, however old the file is. |
+/// | A member rejects the client's token or certificate, or denies the read | The start fails with that error, even with a file or `defaults`. Only the import `optional:zookeeper:` skips a denied context. |
+/// | The client does not trust the member's certificate | Without a file, the start fails, even with `defaults`. |
+/// | A member returns | The differences are reported as ordinary changes. |
+/// | No member responds, and there is no file | Without `defaults`, the start waits for 60 s by default, and then it fails. |
+/// | The file is corrupt, or has an unknown format | It is treated as missing. |
+/// | The file cannot be written | The program logs a warning and retries. |
+/// | A cached instance has stopped since | The balancer ejects it. |
+/// | The last saved settings are invalid | The start fails, as it would with the ensemble. |
+///
+/// Revisions are zxids, so those of a `Config` or `Cache` decrease when it moves to a newly bootstrapped ensemble.
+///
+/// # A member for development
+///
+/// With `quorate.member.dev`, the data directory is `~/.local/state/quorate/dev-7101`, which is named after the client
+/// port and honors `XDG_STATE_HOME`. Fencing tokens keep growing after a restart and after a clean start, because new
+/// data starts with a token that is derived from the clock. They can go back if you return to older data, for example
+/// from `quorate dev` to this directory; start clean then. If you set `quorate.member.data-dir`, give all services the
+/// same directory.
+///
+/// After Ctrl-C or `kill -9`, a restarted service serves and leads again without waiting for any timeout. It does not
+/// drain its callers, expires the sessions of its earlier runs, and has no delay after crashes. The same applies to any
+/// service that connects to `quorate dev`. Earlier runs are recognized by their default client name, unless
+/// `quorate.crash-detection` is `false`. Set that if some replicas run in containers, where a running process can
+/// appear to have exited. Ctrl-C still waits for requests in flight, and for the `grace` of a task that ignores its
+/// cancellation. To test drains and delays after crashes, use `quorate serve`. For a drain, setting `quorate.drain` is
+/// enough.
+///
+/// The service listens on loopback by default, and refuses to start in Kubernetes or with another address, unless the
+/// value of `quorate.member.dev` is `force`. It always refuses another `quorate.endpoint`.
+///
+/// It also fails if the client port belongs to a server that is not for development, or to `quorate dev --tls`. It
+/// records that in the data directory, in `.real-server`, and does not start a member until you delete the file,
+/// because the server may only be restarting. A running client never moves between a real ensemble and one for
+/// development; it keeps trying to reach its own kind, so restart clients when you switch. **It cannot know of a real
+/// sidecar that is down and that it has never met.** It then takes the port, and the sidecar cannot start until you
+/// stop the service.
 #[must_use = "the service does not start until you call `main` or `run`"]
 pub struct Starter {
     sources: Sources,
@@ -99,6 +189,28 @@ impl Starter {
 
     /// Installs a global `tracing` subscriber that writes logs, and exports traces and metrics, configured by `logging.*` and
     /// the standard `OTEL_*` variables. Omit it if the program installs its own.
+    ///
+    /// Spans and events at `info` and above are exported, regardless of the log level. At exit, the service waits up to
+    /// 5 s for the collector. A service that exports no traces still passes its caller's context on.
+    ///
+    /// | Variable | Values |
+    /// |---|---|
+    /// | `OTEL_TRACES_EXPORTER`, `OTEL_METRICS_EXPORTER` | `otlp` or `none`. The default is `otlp` only if an endpoint is set |
+    /// | `OTEL_LOGS_EXPORTER` | `none`, because logs are not exported |
+    /// | `OTEL_EXPORTER_OTLP_PROTOCOL` | `grpc` or `http/protobuf`. The default is `grpc`, unless the endpoint has port 4318 or a path such as `/v1/traces` |
+    /// | `OTEL_EXPORTER_OTLP_CERTIFICATE`, `_CLIENT_CERTIFICATE`, `_CLIENT_KEY` | PEM files, reloaded like those of calls. TLS with `http/protobuf` needs the `https` feature |
+    /// | `OTEL_EXPORTER_OTLP_COMPRESSION` | `none`, or `gzip` with `http/protobuf` |
+    /// | `OTEL_PROPAGATORS` | `tracecontext`, `baggage`, both (the default), or `none` |
+    /// | `OTEL_TRACES_SAMPLER` | `always_on`, `always_off` or `traceidratio`, optionally after `parentbased_` |
+    ///
+    /// Any other value results in a warning, and the service starts. `OTEL_SERVICE_NAME` defaults to the application's
+    /// name, and `service.instance.id` to a random one. `OTEL_SDK_DISABLED`, `OTEL_RESOURCE_ATTRIBUTES`,
+    /// `OTEL_TRACES_SAMPLER_ARG`, `OTEL_METRIC_EXPORT_INTERVAL`, and the exporter's `_HEADERS`, `_TIMEOUT` and
+    /// `_INSECURE` have their standard meanings, except that a timeout must be positive. Use
+    /// `OTEL_EXPORTER_OTLP_METRICS_TIMEOUT` instead of `OTEL_METRIC_EXPORT_TIMEOUT`. For a receiver that accepts only
+    /// metrics, such as Prometheus, set only `OTEL_EXPORTER_OTLP_METRICS_ENDPOINT`, to its full URL.
+    /// `OTEL_RESOURCE_ATTRIBUTES` is percent-decoded, so write `%25` for a percent sign that precedes two hexadecimal
+    /// digits.
     pub fn telemetry(mut self) -> Self {
         self.telemetry = true;
         self
@@ -109,6 +221,17 @@ impl Starter {
     ///
     /// If the start fails while the process hosts a member of a production ensemble, it does not return. It keeps the
     /// member running, and later retries by running the program again in the same process.
+    ///
+    /// The replica retries a few seconds after its live settings change, and otherwise after 40 to 52 s. The wiring can
+    /// run only once, so `Starter::main` runs the program again, with the same process id and arguments. That restarts
+    /// the member, as a rollout would. The replicas take turns, and wait up to 30 s more while another member is down.
+    /// If that member stays down, each retry interrupts the quorum, and clients lose their locks if the restart takes
+    /// longer than their lease. Until the retry, tasks that the wiring has spawned itself keep running, with a closed
+    /// client.
+    ///
+    /// `Starter::run` does not replace the process. It returns the error when the retry is due, and the member is then
+    /// down until a supervisor restarts the process, so prefer `Starter::main`. A mistake in the local settings that is
+    /// found before the member starts, such as an unknown key, exits immediately.
     ///
     /// # Panics
     /// Panics inside a single-threaded runtime. Use [`Starter::run`] there.
