@@ -1,6 +1,11 @@
 /** Uses the sidecar on this host. Create one for the process, and close it at shutdown. */
 export class Client {
-  /** Sends no request. Throws if the address or a credential is invalid. */
+  /**
+   * Sends no request. Throws if the address or a credential is invalid, and a `TypeError` if `QUORATE_LOCK_TTL_MS` is.
+   *
+   * If one address of a host name does not accept a connection within 250 ms, Node.js 20.3 or later tries the next. An
+   * address that accepts the connection and then stays silent makes the request time out.
+   */
   constructor(options?: ClientOptions);
 
   /**
@@ -9,7 +14,19 @@ export class Client {
    *
    * The lock is renewed until `work` settles. If it is lost, `lock.signal` aborts and the call rejects with the kind
    * `interrupted`, whatever the result of `work`. It waits at most a second for `work` to stop.
-   * The loss also interrupts the calls that `work` has made directly or through its promises.
+   *
+   * A callback can take another lock. A call is nested if a holder's callback makes it, directly or through its
+   * promises, and losing the enclosing lock then interrupts it too. A nested call for the same lock would wait for
+   * itself, so it fails as `nested` if the lock is still held after `waitMs`, or 3 s at most.
+   *
+   * Calls from timers, I/O callbacks and `onChange` listeners are independent, even if the holder started them. Work
+   * that must stop with the holder has to observe its `lock.signal`. `emit` runs its listeners as part of its caller.
+   *
+   * To follow promises, the library enables an async hook while any callback holds a lock or leads. This adds about 0.7
+   * µs to every `await` of the process. `AsyncLocalStorage` is cheaper on Node.js 24, but would make the timers and
+   * servers that a holder starts part of its lock.
+   *
+   * A signal that is derived from `lock.signal` with `AbortSignal.any` can lag until the event loop runs again.
    * @throws {LockError}
    */
   lock<T>(name: string, key: LockKey, work: Work<T>, options?: LockOptions): Promise<T>;

@@ -24,6 +24,26 @@ class Client:
 
     The arguments default to `QUORATE_HTTP` (or 127.0.0.1:7601), `QUORATE_TOKEN`, `QUORATE_TOKEN_FILE`, `QUORATE_TLS_CA`,
     `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_CLIENT_NAME`. An `https://` address enables TLS.
+
+    Raises `ValueError` if `QUORATE_LOCK_TTL_MS` is invalid. Warnings go to the logger `quorate`, and exceptions from
+    its handlers or filters to stderr.
+
+    If one address of a host name does not accept a connection within 250 ms, or does not respond to the TLS handshake,
+    the library tries the next. Otherwise, an address that accepts the connection and then stays silent makes the
+    request time out.
+
+    The library sends all requests from one background thread, so a blocked event loop does not delay renewals. Many
+    busy threads do, as does an extension that keeps the interpreter lock. Choose a longer `ttl` for such programs.
+
+    Each holder and waiter uses one connection. A burst of acquisitions opens eight connections at a time, so that
+    renewals get through, and those that are not sent in time fail as `unavailable`.
+
+    Under gevent, the background thread is a real thread, so blocking drivers do not delay renewals either. Waiting for
+    a lock blocks only the calling greenlet. Trio is not supported.
+
+    A client can be created before a fork, as with `gunicorn --preload`. Locks and registrations stay with the parent.
+    The child resumes services and settings at its first read. All of its threads wait up to a second for the current
+    state, and after that read the inherited one as `stale`.
     """
 
     def __init__(
@@ -88,6 +108,21 @@ class Client:
 
         If the process handles SIGTERM, the signal stops the registration. Gunicorn and Uvicorn receive it `drain` seconds later,
         so that callers can notice, and other handlers immediately. With `drain=None`, the registration ignores the signal.
+
+        An unresponsive sidecar adds up to 5 s to the shutdown. A second SIGTERM is passed on immediately.
+
+        The library wraps the existing handler, so register on the main thread, after the server has installed it. Other
+        handlers, including your own and those from `loop.add_signal_handler`, run without the delay, even if they call
+        the server's handler. If the signal kills the process, its instance stays until its health check takes it down.
+
+        The wrapper keeps the signal's `siginterrupt` setting and any native handler, such as that of
+        `faulthandler.register`, except in a Python that was built without `ctypes`. Python runs handlers on the main
+        thread, so a call that blocks there can delay the deregistration. In Gunicorn's sync workers, that includes
+        reading a socket without a timeout, so register in the master process. After the registration has stopped, the
+        wrapper only passes the signal on.
+
+        Gunicorn's workers can register too, but SIGHUP stops the old workers without waiting for the new ones, so the
+        instance can disappear briefly.
         """
         instance = {"service": service, "port": port, "checks": [dict(check) for check in checks], "id": id, "address": address}
         details = {"tls": tls, "zone": zone, "weight": weight, "tags": tags, "metadata": metadata}

@@ -37,6 +37,13 @@ class Lock:
     If it is lost, the body of `async with` is cancelled, and after a second for cleanup, cancelled repeatedly until it ends.
     Blocking code calls `check` or `sleep` between its steps.
     In both cases, the statement then raises `LockLostError`, also if the body has finished or raised another exception.
+
+    Only Ctrl-C and a cancellation from outside propagate instead, and the loss is then logged.
+
+    An `async with` body has one second to clean up after a loss. The library then cancels it every 0.1 s and warns
+    every 10 s until it stops, because code such as `asyncio.wait_for` before Python 3.12 can absorb a cancellation.
+    This cannot stop a loop that suppresses `CancelledError` at every `await`, or a `TaskGroup` task that has absorbed
+    its cancellation. Call `lock.check()` in such loops, or they run alongside the next holder.
     """
 
     def __init__(self, lease: "Lease") -> None:
