@@ -17,7 +17,7 @@ pub(crate) struct History(Vec<Measured>);
 impl History {
     /// Returns an empty history if the suite has no file.
     pub(crate) fn read(suite: &str) -> Self {
-        let file = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/bench-history"));
+        let file = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/baseline"));
         let text = fs::read_to_string(file.join(format!("{suite}.csv"))).unwrap_or_default();
         Self(text.lines().skip(1).filter_map(parse).collect())
     }
