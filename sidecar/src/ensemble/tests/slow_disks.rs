@@ -6,6 +6,7 @@ use super::{held_disk::log_write, *};
 use crate::ensemble::{
     codec::{self, types::Vote},
     config::Timing,
+    health::status::STALLED_AFTER,
     raft::{heartbeats::HeartbeatStream, snapshot_sender::SnapshotSender},
 };
 
@@ -140,6 +141,30 @@ async fn leader_with_a_hung_disk_hands_over_and_serves_again_when_its_disk_recov
     drop(hung);
     member.write(session, create("/after")).await;
     assert!(!member.ensemble.is_stalled());
+    cluster.stop().await;
+}
+
+/// The followers commit eventually, and do not look stalled just after that. An election would outlast the leases.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
+async fn stalled_leader_stays_if_its_followers_are_almost_as_slow() {
+    let cluster = Cluster::started(3).await;
+    let first = cluster.leader().await;
+    let leader = cluster.member(first);
+    let session = leader.open_session(40_000).await;
+    let term = leader.status().term;
+    let hung = HungDisks::of(&cluster, &[first]);
+    let followers = cluster.followers(first);
+    let slow = HungDisks(followers.iter().map(|member| log_write(&cluster, *member)).collect());
+    let delay = format!("sleep({})", (STALLED_AFTER * 6 / 5).as_millis());
+    slow.0.iter().for_each(|point| fail::cfg(point, &delay).unwrap());
+
+    for nth in 0..3 {
+        leader.write(session, create(&format!("/{nth}"))).await;
+    }
+
+    assert!(cluster.running().all(|(_, running)| running.status().term == term));
+    drop((hung, slow));
     cluster.stop().await;
 }
 
