@@ -60,7 +60,16 @@ pub fn delay_release(client: &Client, delay: Duration, release: ReleaseOnDrop) {
 
 /// Calls `spawn` within 10 ms, unless the result has been dropped by then. Dropping it later aborts the task.
 pub fn spawn_deferred(client: &Client, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
-    client.core.defer(spawn)
+    client.core.defer(Deferred::DELAY, spawn)
+}
+
+/// Like [`spawn_deferred`], for a task that may start as late as after `delay`.
+pub fn spawn_deferred_by(
+    client: &Client,
+    delay: Duration,
+    spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static,
+) -> Deferred {
+    client.core.defer(delay, spawn)
 }
 
 /// Like [`Client::shutdown_token`], but it creates no token. It must not be cancelled.

@@ -20,7 +20,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use quorate::{
     Client,
-    internal::{Deferred, spawn_deferred, timer_runtime},
+    internal::{Deferred, spawn_deferred_by, timer_runtime},
 };
 
 use super::stall::STALLED_AFTER;
@@ -130,7 +130,8 @@ impl Deadline {
         let unowned = client.unowned();
         let is_queued = is_queued.clone();
         let request = Arc::downgrade(request);
-        spawn_deferred(client, move || {
+        // Most waits are shorter than this, even for a contended lock, and so need no task.
+        spawn_deferred_by(client, STALLED_AFTER / 2, move || {
             let timers = timer_runtime(&unowned).clone();
             let withdraw = async move {
                 self.passed(&unowned, &is_queued).await;

@@ -49,7 +49,7 @@ impl HolderInfo {
         Self {
             v: 1,
             host: host().map(str::to_owned),
-            pid: Some(std::process::id()),
+            pid: Some(quorate::internal::process_id()),
             service: program().map(str::to_owned),
             instance: None,
             task: None,

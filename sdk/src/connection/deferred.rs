@@ -1,11 +1,11 @@
 //! Spawns the task that monitors something only if that lasts.
 //!
-//! Most locks are released within milliseconds, and a task would cost more than the lock. One task per client starts all
-//! that are still needed after [`DELAY`], or as soon as the client starts closing.
+//! Most locks are released within milliseconds, and a task would cost more than the lock. One task per client and delay
+//! starts all that are still needed after that delay, or as soon as the client starts closing.
 
 use std::{
+    collections::BTreeMap,
     fmt,
-    mem::take,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -17,18 +17,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::core::Core;
 
-/// The longest time before a task starts. A hold notices no eviction before then.
-const DELAY: Duration = Duration::from_millis(10);
-
 /// A task that may not have been spawned yet. Dropping this prevents or aborts it.
 #[must_use]
 pub struct Deferred {
     _state: Arc<dyn Startable>,
 }
 
-/// The tasks of one client that have not been spawned yet.
+impl Deferred {
+    /// The usual limit of the time before a task starts. A hold notices no eviction before then.
+    pub(crate) const DELAY: Duration = Duration::from_millis(10);
+}
+
+/// The tasks of one client that have not been spawned yet, by their delay.
 #[derive(Debug, Default)]
-pub(crate) struct DeferredTasks(Mutex<Vec<Weak<dyn Startable>>>);
+pub(crate) struct DeferredTasks(Mutex<BTreeMap<Duration, Vec<Weak<dyn Startable>>>>);
 
 trait Startable: Send + Sync {
     fn start(&self);
@@ -49,23 +51,28 @@ impl<F: FnOnce() -> JoinHandle<()> + Send> Startable for Mutex<TaskState<F>> {
 }
 
 impl Core {
-    pub(crate) fn defer(self: &Arc<Self>, spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static) -> Deferred {
+    pub(crate) fn defer(
+        self: &Arc<Self>,
+        delay: Duration,
+        spawn: impl FnOnce() -> JoinHandle<()> + Send + 'static,
+    ) -> Deferred {
         let state: Arc<dyn Startable> = Arc::new(Mutex::new(TaskState { spawn: Some(spawn), task: None }));
-        self.enqueue(Arc::downgrade(&state));
+        self.enqueue(delay, Arc::downgrade(&state));
         Deferred { _state: state }
     }
 
-    fn enqueue(self: &Arc<Self>, task: Weak<dyn Startable>) {
-        let mut waiting = self.deferred.0.lock();
+    fn enqueue(self: &Arc<Self>, delay: Duration, task: Weak<dyn Startable>) {
+        let mut by_delay = self.deferred.0.lock();
+        let waiting = by_delay.entry(delay).or_default();
         waiting.push(task);
         if waiting.len() > 1 {
             return;
         }
-        drop(waiting);
+        drop(by_delay);
         let core = self.clone();
         let start_all = async move {
-            core.shutdown.run_until_cancelled(tokio::time::sleep(DELAY)).await;
-            let tasks = take(&mut *core.deferred.0.lock());
+            core.shutdown.run_until_cancelled(tokio::time::sleep(delay)).await;
+            let tasks = core.deferred.0.lock().remove(&delay).unwrap_or_default();
             for task in tasks.iter().filter_map(Weak::upgrade) {
                 task.start();
             }

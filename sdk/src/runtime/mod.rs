@@ -46,10 +46,17 @@ struct Shared {
     batcher: &'static WakeBatcher,
 }
 
+/// Like [`std::process::id`], but without a system call unless the process is the child of a fork.
+pub fn process_id() -> u32 {
+    static FIRST: LazyLock<(forkguard::Guard, u32)> = LazyLock::new(|| (forkguard::new(), std::process::id()));
+    let (mut guard, id) = FIRST.clone();
+    if guard.detected_fork() { std::process::id() } else { id }
+}
+
 /// Returns the runtime for the n-th client of this process, starting it if necessary.
 fn shared(client: usize) -> Result<Shared> {
     let mut shared = SHARED.lock();
-    let process = std::process::id();
+    let process = process_id();
     // A forked process inherits its parent's memory but not its threads.
     shared.retain(|shared| shared.process == process);
     if let Some(shared) = shared.get(client % *THREADS) {
@@ -113,7 +120,7 @@ impl ClientRuntime {
 
     /// Uses `runtime` for everything, including timers, and starts no thread.
     pub(crate) fn embedded(runtime: Handle) -> Self {
-        Self { shared: runtime.clone(), batcher: None, named: Some(runtime), process: std::process::id().into() }
+        Self { shared: runtime.clone(), batcher: None, named: Some(runtime), process: process_id().into() }
     }
 
     /// The shared runtime assigned to this client.
@@ -139,7 +146,7 @@ impl ClientRuntime {
     /// Fails in the child of a fork, where nothing would send a request or fire a timer.
     pub(crate) fn check_process(&self) -> Result<()> {
         let parent = self.process.load(Ordering::Relaxed);
-        if std::process::id() == parent {
+        if process_id() == parent {
             return Ok(());
         }
         let message = format!("cannot use a client that process {parent} created before a fork; create a new client");
@@ -237,7 +244,7 @@ mod tests {
                 shared: client.shared.clone(),
                 batcher: client.batcher,
                 named: None,
-                process: std::process::id().into(),
+                process: process_id().into(),
             });
             let others: Vec<_> = others.collect();
             let may_wait = client_runtime.shared().spawn(async move { others.iter().any(ClientRuntime::may_wait) });
