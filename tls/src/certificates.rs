@@ -4,13 +4,13 @@ use std::{
     fmt,
     hash::{DefaultHasher, Hash, Hasher as _},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant, SystemTime},
 };
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rustls::{crypto::CryptoProvider, sign::CertifiedKey};
+use rustls::{client::danger::ServerCertVerifier, crypto::CryptoProvider, sign::CertifiedKey};
 
 #[cfg(feature = "issue")]
 use crate::authority::{Authority, Request};
@@ -175,6 +175,7 @@ pub struct Certificates {
     options: Options,
     current: ArcSwap<Loaded>,
     last: Mutex<LastPoll>,
+    pub(crate) other_verifier: OnceLock<Box<dyn ServerCertVerifier>>,
 }
 
 #[derive(Debug)]
@@ -206,7 +207,24 @@ impl Certificates {
         let is_valid = loaded.certificate().is_none_or(|own| fitness::check(own, None).is_ok());
         let seen = if options.is_for_calls && !is_valid { 0 } else { hash(&files) };
         let last = LastPoll { at: Instant::now(), seen, is_refused: false };
-        Ok(Self { sources, options, current: ArcSwap::from_pointee(loaded), last: Mutex::new(last) })
+        Ok(Self {
+            sources,
+            options,
+            current: ArcSwap::from_pointee(loaded),
+            last: Mutex::new(last),
+            other_verifier: OnceLock::new(),
+        })
+    }
+
+    /// Lets another verifier decide on the servers that these CAs do not verify. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn also_trust<V: ServerCertVerifier + 'static>(
+        &self,
+        create: impl FnOnce(Arc<CryptoProvider>) -> Result<V, rustls::Error>,
+    ) -> Result<(), rustls::Error> {
+        let verifier = create(self.current().provider.clone())?;
+        self.other_verifier.get_or_init(|| Box::new(verifier));
+        Ok(())
     }
 
     /// Reads the CA of [`Own::Issued`] from its file. Blocks on file I/O.

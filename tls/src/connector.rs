@@ -22,6 +22,7 @@ use crate::{
     certificates::{Cached, Certificates, Loaded},
     provider,
     read_ahead::ReadAhead,
+    sessions::Sessions,
     stream::Stream,
     trust::Purpose,
 };
@@ -89,8 +90,8 @@ impl Connector {
     #[doc(hidden)]
     pub fn config(&self) -> Result<ClientConfig, rustls::Error> {
         let mut config = self.make(&self.certificates.current())?;
-        // A resumed session would keep the previous certificates.
-        config.resumption = Resumption::disabled();
+        let sessions = Sessions { certificates: self.certificates.clone(), cache: Cached::default() };
+        config.resumption = Resumption::store(Arc::new(sessions));
         Ok(config)
     }
 
@@ -152,11 +153,14 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp_response: &[u8],
+        ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let loaded = self.certificates.current();
-        loaded.trust.verify(certificate, intermediates, Purpose::Server, now)?;
+        if let Err(error) = loaded.trust.verify(certificate, intermediates, Purpose::Server, now) {
+            let other = self.certificates.other_verifier.get().ok_or(error)?;
+            other.verify_server_cert(certificate, intermediates, name, ocsp_response, now)?;
+        }
         let named = verify_server_name(&ParsedCertificate::try_from(certificate)?, name);
         let Some(Member { ids, host }) = &self.member else { return named.map(|()| ServerCertVerified::assertion()) };
         let is_member = Certificate::read(certificate).is_some_and(|presented| {

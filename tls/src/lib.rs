@@ -32,6 +32,7 @@ mod pem;
 mod plain;
 mod problem;
 mod read_ahead;
+mod sessions;
 mod stream;
 mod subject;
 mod subject_syntax;

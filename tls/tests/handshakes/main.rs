@@ -1,5 +1,6 @@
 //! Handshakes between a real client and server, with certificates loaded from files.
 
+mod calls;
 mod chains;
 mod stores;
 

@@ -19,6 +19,9 @@ use crate::{Result, certificates, error::context, settings::LocalSettings};
 
 const KEYS: [&str; 3] = ["quorate.calls.tls.ca", "quorate.calls.tls.cert", "quorate.calls.tls.key"];
 
+/// These systems check revocations, and fetch some roots on demand. Others have only a list of CAs.
+const SYSTEM_HAS_VERIFIER: bool = cfg!(any(target_vendor = "apple", windows));
+
 /// reqwest cannot build its default client on a system without CA certificates, even for plaintext.
 static HAS_SYSTEM_CAS: LazyLock<bool> = LazyLock::new(|| ClientBuilder::new().build().is_ok());
 
@@ -62,7 +65,17 @@ impl ClientTls {
         if let Some(loaded) = self.loaded.get() {
             return Ok(loaded.clone());
         }
-        let loaded = certificates::load(self.name, self.sources.clone(), self.options.clone())?;
+        let uses_system_verifier = SYSTEM_HAS_VERIFIER && self.options.add_system_roots;
+        let mut options = self.options.clone();
+        if uses_system_verifier {
+            // A copy of the system's CAs would accept certificates that the system rejects.
+            options.add_system_roots = false;
+            options.no_system_roots = true;
+        }
+        let loaded = certificates::load(self.name, self.sources.clone(), options)?;
+        if uses_system_verifier {
+            loaded.also_trust(rustls_platform_verifier::Verifier::new)?;
+        }
         Ok(self.loaded.get_or_init(|| loaded).clone())
     }
 
