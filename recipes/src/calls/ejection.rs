@@ -1,4 +1,4 @@
-//! Ejects instances that fail, and probes them in the background until they recover.
+//! Acts on the transitions of an instance's [`Breaker`]: logs them, and probes the instance in the background.
 
 use std::{
     convert::Infallible,
@@ -13,72 +13,39 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::discovery::{EndpointStats, Instance, Pick, ServiceView, backoff};
+use crate::discovery::{
+    EndpointStats, Instance, Pick, ServiceView,
+    breaker::{Breaker, Event, Transition, backoff},
+};
 
 /// An instance is probed when a call to it has been pending for this long.
 pub(super) const PROBE_AFTER: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(4);
-/// A probe that takes this long to succeed has waited for a paused process to resume.
-const RESUMED_AFTER: Duration = Duration::from_millis(500);
 
-pub(super) fn record_success(view: &ServiceView, pick: &Pick) {
-    if pick.stats().succeeded() {
-        log_restored(view.service(), pick.instance());
-    }
-}
-
-pub(super) fn record_error(view: &ServiceView, pick: &Pick) {
-    if pick.stats().errored(Instant::now()) {
-        log_ejected(view, pick.instance(), "consecutive calls failed");
-    }
-}
-
-pub(super) fn record_unanswered(view: &ServiceView, pick: &Pick) {
-    if !pick.stats().unanswered(Instant::now()) {
-        return;
-    }
-    log_ejected(view, pick.instance(), "calls timed out or stayed unanswered");
-    // A probe can show that a frozen process has resumed. It cannot show that a deadlocked handler has recovered,
-    // because the server around that handler responds throughout. Only trial calls restore such an instance.
-    let probe = Probe::new(view, pick);
-    view.spawn(async move {
-        let started = Instant::now();
-        let responds = responds(&probe.instance).await;
-        let Some(stats) = probe.stats.upgrade().filter(|stats| !stats.is_responsive()) else { return };
-        if responds {
-            if started.elapsed() >= RESUMED_AFTER && stats.succeeded() {
-                log_restored(&probe.service, &probe.instance);
-            }
-        } else if stats.unreachable(Instant::now(), Duration::ZERO) {
-            drop(stats);
-            probe.until_reachable(Duration::ZERO).await;
+/// Reports an event of a call to the breaker of its instance.
+pub(super) fn report(view: &ServiceView, pick: &Pick, event: Event) {
+    let now = Instant::now();
+    let instance = pick.instance();
+    let probe = || Probe {
+        service: view.service().to_owned(),
+        instance: instance.clone(),
+        stats: Arc::downgrade(pick.stats()),
+    };
+    let reason = match pick.stats().on(event, now) {
+        None | Some(Transition::BeginTrial) => return,
+        Some(Transition::Restore) => return log_restored(view.service(), instance),
+        Some(Transition::BackOff) => "consecutive calls failed",
+        Some(Transition::PutOnTrial) => {
+            view.spawn(probe().if_frozen());
+            "calls timed out or stayed unanswered; if they are meant to be slow, set quorate.calls.NAME.healthy-within \
+             (`healthy_within` without the starter)"
         }
-    });
-}
-
-/// Ejects an instance until a probe reaches it. `took` is the duration of the failed connection attempt.
-pub(super) fn record_unreachable(view: &ServiceView, pick: &Pick, took: Duration) {
-    if pick.stats().unreachable(Instant::now(), took) {
-        log_ejected(view, pick.instance(), "connections fail, get no response or reach another service");
-        // The backoff slows down an instance that passes probes but fails calls, for example in the TLS handshake.
-        let delay = backoff(pick.stats().ejections().saturating_sub(1));
-        view.spawn(Probe::new(view, pick).until_reachable(delay));
-    }
-}
-
-/// Ejects the instance of a pending call if its process is frozen. Runs until the call drops it.
-pub(super) async fn detect_freeze(view: &ServiceView, pick: &Pick) -> Infallible {
-    loop {
-        sleep(PROBE_AFTER).await;
-        if pick.stats().begin_probe(Instant::now(), PROBE_AFTER) && !responds(pick.instance()).await {
-            record_unreachable(view, pick, Duration::ZERO);
-            return pending().await;
+        Some(Transition::BeginProbing { delay }) => {
+            view.spawn(probe().until_reachable(now, delay));
+            "connections fail, get no response or reach another service"
         }
-    }
-}
-
-fn log_ejected(view: &ServiceView, instance: &Instance, reason: &str) {
+    };
     view.count("quorate.instances.left_out");
     tracing::warn!(
         service = view.service(),
@@ -87,6 +54,16 @@ fn log_ejected(view: &ServiceView, instance: &Instance, reason: &str) {
         reason,
         "instance ejected; it is restored when it recovers"
     );
+}
+
+/// Ejects the instance of a call that is pending for `after`, if its process is frozen. Runs until the call drops it.
+pub(super) async fn detect_freeze(view: &ServiceView, pick: &Pick, after: Duration) -> Infallible {
+    sleep(after).await;
+    while !pick.stats().begin_probe(Instant::now(), PROBE_AFTER) || responds(pick.instance()).await {
+        sleep(PROBE_AFTER).await;
+    }
+    report(view, pick, Event::Unreachable { took: Duration::ZERO });
+    pending().await
 }
 
 fn log_restored(service: &str, instance: &Instance) {
@@ -101,23 +78,29 @@ struct Probe {
 }
 
 impl Probe {
-    fn new(view: &ServiceView, pick: &Pick) -> Self {
-        let service = view.service().to_owned();
-        let instance = pick.instance().clone();
-        Self { service, instance, stats: Arc::downgrade(pick.stats()) }
+    /// Replaces the trials of a frozen process with probes, which risk no call. A probe cannot show that a deadlocked
+    /// handler has recovered, because the server around that handler responds throughout.
+    async fn if_frozen(self) {
+        if responds(&self.instance).await {
+            return;
+        }
+        let now = Instant::now();
+        let stats = self.stats.upgrade().filter(|stats| !stats.is_responsive());
+        if stats.and_then(|stats| stats.on(Event::Unreachable { took: Duration::ZERO }, now)).is_some() {
+            self.until_reachable(now, Duration::ZERO).await;
+        }
     }
 
-    async fn until_reachable(self, mut delay: Duration) {
+    /// Probes for as long as the instance is in the view, and the ejection that began at `began` lasts.
+    async fn until_reachable(self, began: Instant, mut delay: Duration) {
         for failures in 1.. {
             sleep(delay).await;
-            // The instance has left the view.
             let Some(stats) = self.stats.upgrade() else { return };
-            let responds = stats.is_unreachable() && responds(&self.instance).await;
-            if stats.probed(Instant::now(), responds) {
-                if responds {
-                    log_restored(&self.service, &self.instance);
-                }
+            if !matches!(stats.breaker(), Breaker::Probing { since, .. } if since == began) {
                 return;
+            }
+            if responds(&self.instance).await && stats.on(Event::ProbeAnswered, Instant::now()).is_some() {
+                return log_restored(&self.service, &self.instance);
             }
             delay = backoff(failures).min(PROBE_INTERVAL_MAX);
         }

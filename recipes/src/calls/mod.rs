@@ -6,31 +6,35 @@
 //!
 //! # Retries
 //!
-//! | Failure | Reaction |
-//! |---|---|
-//! | The connection failed, or the instance refused the call before processing it | Any call is retried on another instance |
-//! | The connection was lost, or the instance returned a server error other than those below | An idempotent call is retried on another instance, up to twice |
-//! | The attempt timed out, or a proxy returned 502 or 504 | Likewise, except for an unmarked `PUT` or `DELETE`, which may still be running |
-//! | The instance returned 502 or 504 as `application/problem+json`, or a negative `grpc-retry-pushback-ms` | The caller receives that response |
-//! | No instance is available | The call fails immediately, or after the time set with `wait_up_to` |
+//! A failed call is retried on another instance if it was not processed, or if its HTTP method or the mark [`Idempotent`]
+//! makes that safe. Any other call is processed at most once. The manual has the rules for retries and ejection, in
+//! `docs/guides/calling-services.md`.
 //!
-//! A call is idempotent if it is marked with [`Idempotent`], or if its HTTP method is `GET`, `HEAD`, `OPTIONS`, `PUT` or
-//! `DELETE`. Any other call is processed at most once. All callers of a view share one
-//! retry budget, and a retry skips instances that keep failing, so that an outage does not multiply the load. A retry
-//! waits for a `Retry-After` of up to 5 s.
+//! Some requests cannot be sent again:
+//!
+//! - A streamed request body, which every gRPC call has, is retried only if no instance has read from it, or if all of it,
+//!   up to 1 MiB, was available when the call started. A call whose own body fails is not retried.
+//! - A request that is not idempotent and has a body in memory fails if its TLS handshake fails. The client cannot
+//!   distinguish that from a failure after a redirect.
 //!
 //! # Ejection
 //!
-//! | The instance | Receives calls again |
-//! |---|---|
-//! | Refuses connections, or is frozen | When a background probe reaches it |
-//! | Leaves three calls unanswered without responding to any other | When a pending call or a trial call succeeds |
-//! | Returns five server errors in a row | After 1 s, doubling up to 30 s while the errors continue |
+//! An instance that is unreachable, keeps failing or leaves calls unanswered receives no calls until it recovers. Its
+//! pending calls continue. Declare calls that are meant to be slow with [`HealthyWithin`].
 //!
-//! A call counts as unanswered if it times out, is pending for 2 s, or is cancelled after at least 500 ms. A trial call
-//! is a read or a marked call that also goes to a healthy instance after at most 100 ms, so a failed trial does not fail the
-//! call. If there is no such call for 30 s, one other call serves as the trial, and that call can fail. The last
-//! two rules never eject more than half of the instances.
+//! An instance that hangs on one route but responds on others is not ejected, so cover that with a
+//! [health check](crate::App::check). With little traffic, the calls before the ejection can time out, even if they are reads.
+//!
+//! # Another service at the same address
+//!
+//! A crashed instance stays registered until its session expires, and another service may start at its address before
+//! that. A call to a starter service therefore names its instance in the header `quorate-instance`. Another starter
+//! service refuses the call before any handler runs, and the call moves to the next instance. If it cannot, the caller
+//! receives 421 or `UNAVAILABLE`.
+//!
+//! For this to work, the dead instance must have registered either the IP address and port at which the call arrives, or
+//! the same address as its successor. A service accepts calls that a proxy or a redirect passes on from another address,
+//! and calls for any registration that the starter has not made, such as a second name for the same process.
 //!
 //! # Tracing
 //!
@@ -51,12 +55,12 @@ mod outcome;
 mod recipient;
 mod trace;
 
-use std::{error::Error, iter::successors};
+use std::{error::Error, iter::successors, time::Duration};
 
 #[cfg(feature = "grpc")]
 pub use grpc::{Grpc, forbid_retry};
 #[cfg(feature = "http")]
-pub use http::Http;
+pub use http::{Http, services::HttpServices};
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use trace::send_traced;
@@ -83,6 +87,30 @@ pub mod internal {
 /// most 100 ms and 1 MiB. The call can therefore be retried if the instance fails in the middle of a short response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Idempotent;
+
+/// States how long this call may wait for its response while its instance is healthy, as a report or a long poll does.
+/// Insert it into the extensions of the request. It replaces the `healthy_within` of the balancer, whose default is 2 s.
+///
+/// Until then, the call does not count as [unanswered](crate::calls#ejection) unless it times out, and does not move to
+/// another instance for being slow. An instance that hangs is noticed that much later. This is not a timeout, and extends
+/// none. Calls for a role ignore it.
+///
+/// ```
+/// # #[cfg(feature = "http")]
+/// # async fn example(reports: quorate_recipes::ServiceView) -> reqwest_middleware::Result<()> {
+/// use std::time::Duration;
+///
+/// use quorate_recipes::{calls::HealthyWithin, discovery::LeastBusy};
+///
+/// let balancer = reports.balancer(LeastBusy::default()).http().healthy_within(Duration::from_secs(5));
+/// let http = reqwest_middleware::ClientBuilder::new(reqwest::Client::new()).with(balancer).build();
+///
+/// let request = http.get("http://reports/annual").timeout(Duration::from_secs(30));
+/// request.with_extension(HealthyWithin(Duration::from_secs(20))).send().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HealthyWithin(pub Duration);
 
 /// Adds `to` to a request of reqwest or tonic.
 ///

@@ -1,6 +1,9 @@
-//! The results of an attempt, and which of them allow another attempt.
+//! The result of an attempt, and what follows from it for retries, ejection and traces.
+#![cfg_attr(not(feature = "http"), expect(dead_code, reason = "some variants occur only with HTTP"))]
 
 use std::time::Duration;
+
+use crate::discovery::breaker::Event;
 
 /// The result of an attempt, as it matters for retries and ejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,6 +12,8 @@ pub enum Outcome {
     Success,
     /// The instance responded with a server error.
     ServerError { retry_after: Duration },
+    /// The instance responded with a 503 that can also mean that its handler has timed out, and is still running.
+    Unavailable,
     /// A proxy or the instance responded that something behind it has failed, where the work may still be running.
     GatewayError { retry_after: Duration },
     /// The instance responded with an error that must not be retried: its own call has failed, or its work was interrupted.
@@ -16,7 +21,6 @@ pub enum Outcome {
     /// The connection failed before anything was sent, or another service has refused the call at this address.
     NotConnected,
     /// The instance is unreachable now, but may have processed the call before.
-    #[cfg(feature = "http")]
     Disappeared,
     /// The instance certainly did not process the call.
     NotProcessed,
@@ -28,6 +32,8 @@ pub enum Outcome {
     TimedOut,
     /// The call failed for a reason other than the instance, such as the request body or a redirect target.
     Unrelated,
+    /// The caller has left, or another attempt has succeeded. The attempt is overdue if a healthy one would have finished.
+    Cancelled { is_overdue: bool },
 }
 
 impl Outcome {
@@ -39,18 +45,45 @@ impl Outcome {
         }
     }
 
+    /// What an attempt that lasted for `took` shows about its instance.
+    pub(super) fn event(self, took: Duration) -> Option<Event> {
+        Some(match self {
+            Self::Success => Event::Succeeded,
+            Self::ServerError { .. }
+            | Self::Unavailable
+            | Self::GatewayError { .. }
+            | Self::FinalError
+            | Self::Lost => Event::Failed,
+            Self::NotConnected => Event::Unreachable { took },
+            Self::Disappeared => Event::Unreachable { took: Duration::ZERO },
+            Self::TimedOut | Self::Cancelled { is_overdue: true } => Event::Unanswered,
+            Self::NotProcessed | Self::Misdirected | Self::Unrelated | Self::Cancelled { .. } => return None,
+        })
+    }
+
+    /// Whether the instance has responded.
+    pub(super) fn is_response(self) -> bool {
+        matches!(
+            self,
+            Self::Success
+                | Self::ServerError { .. }
+                | Self::Unavailable
+                | Self::GatewayError { .. }
+                | Self::FinalError
+                | Self::Misdirected
+        )
+    }
+
     /// The `error.type` of the attempt's span, unless the status of a response supplies it.
     pub(super) fn error_type(self) -> Option<&'static str> {
         Some(match self {
-            Self::Success | Self::Misdirected => return None,
-            Self::ServerError { .. } | Self::GatewayError { .. } | Self::FinalError => return None,
-            Self::NotConnected => "connect",
-            #[cfg(feature = "http")]
-            Self::Disappeared => "connect",
+            Self::NotConnected | Self::Disappeared => "connect",
             Self::NotProcessed => "refused",
             Self::Lost => "connection_lost",
             Self::TimedOut => "timeout",
             Self::Unrelated => "request",
+            Self::Cancelled { .. } => "cancelled",
+            _ => return None,
         })
     }
 }
@@ -60,7 +93,6 @@ impl Outcome {
 pub enum RetryMode {
     Never,
     /// For `PUT` and `DELETE`. A slow or interrupted attempt can still take effect, and would then undo a later write.
-    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "gRPC has no such methods"))]
     AfterFailure,
     /// For reads, and for calls that are marked as idempotent. Their attempts may overlap.
     Always,
@@ -80,12 +112,14 @@ impl RetryMode {
 
     pub(super) fn allows_retry(self, outcome: Outcome) -> bool {
         match outcome {
-            Outcome::Success | Outcome::FinalError | Outcome::Unrelated | Outcome::Misdirected => false,
+            Outcome::Success
+            | Outcome::FinalError
+            | Outcome::Unrelated
+            | Outcome::Misdirected
+            | Outcome::Cancelled { .. } => false,
             Outcome::NotConnected | Outcome::NotProcessed => true,
-            Outcome::TimedOut | Outcome::GatewayError { .. } => self == Self::Always,
-            Outcome::ServerError { .. } | Outcome::Lost => self != Self::Never,
-            #[cfg(feature = "http")]
-            Outcome::Disappeared => self != Self::Never,
+            Outcome::TimedOut | Outcome::Unavailable | Outcome::GatewayError { .. } => self == Self::Always,
+            Outcome::ServerError { .. } | Outcome::Lost | Outcome::Disappeared => self != Self::Never,
         }
     }
 }

@@ -62,7 +62,7 @@ use std::sync::Arc;
 pub use balancing::Route;
 pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RequestHead, RoundRobin, Strategy};
 #[cfg(any(feature = "grpc", feature = "http"))]
-pub(crate) use endpoints::stats::{EndpointStats, backoff};
+pub(crate) use endpoints::{breaker, stats::EndpointStats};
 pub use error::{DiscoveryError, NoInstances};
 #[doc(hidden)]
 pub use instance::AddressHints;

@@ -10,5 +10,7 @@ mod ejection;
 mod local;
 mod scenarios;
 mod server;
+mod services;
+mod statuses;
 mod telemetry;
 mod tls;

@@ -3,13 +3,9 @@
 //! A write has one attempt at a time, unless the caller has asked for more. A read keeps a slow attempt running while it
 //! starts the next, and uses the first success.
 
-use std::{
-    fmt,
-    future::{Future, pending},
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+mod guard;
+
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
@@ -19,12 +15,13 @@ use tokio::{
 use tower::retry::budget::Budget as _;
 use tracing::{Instrument, Span};
 
+use self::guard::{AttemptGuard, Patience};
 use super::{
-    ejection,
+    HealthyWithin, ejection,
     outcome::{Outcome, RetryMode},
     trace,
 };
-use crate::discovery::{Balancer, NoInstances, Pick, Route, ServiceView, Strategy, Target};
+use crate::discovery::{Balancer, NoInstances, Pick, Route, ServiceView, Strategy, Target, breaker::Breaker};
 
 /// Retries of a call that reached an instance.
 const RETRIES_MAX: u32 = 2;
@@ -44,10 +41,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BUFFER_RESPONSE_FOR: Duration = Duration::from_millis(100);
 /// How long an ejected instance has a trial call to itself.
 const TRIAL_HEAD_START: Duration = Duration::from_millis(100);
-/// A pending attempt counts as unanswered after this time.
-const UNANSWERED_AFTER: Duration = Duration::from_secs(2);
-/// A cancelled attempt counts as unanswered after this time, because the caller may have used a timeout of its own.
-const CANCELLED_UNANSWERED_AFTER: Duration = Duration::from_millis(500);
 
 /// The parameters of one attempt.
 pub struct Attempt<'a> {
@@ -104,6 +97,7 @@ pub struct Calls {
     balancer: Balancer<dyn Strategy>,
     pub(super) wait_up_to: Duration,
     pub(super) attempt_within: Option<Duration>,
+    pub(super) healthy_within: Option<Duration>,
 }
 
 /// Defines the builder methods that every transport has, for a type with a field `calls`.
@@ -116,9 +110,17 @@ macro_rules! call_options {
             self
         }
 
+        /// Sets how long a healthy call may wait for its response. The default is 2 s. See
+        /// [`HealthyWithin`](crate::calls::HealthyWithin), which sets it for one request and has an example.
+        #[must_use]
+        pub fn healthy_within(mut self, time: Duration) -> Self {
+            self.calls.healthy_within = Some(time);
+            self
+        }
+
         /// Sets a per-attempt timeout. An [idempotent](crate::calls#retries) call without a response after this time is
         /// also sent to another instance, and the first successful response is used. By default, this happens only
-        /// after 5 s, only if the instance has been ejected, and never to an unmarked `PUT` or `DELETE`.
+        /// if the instance has been ejected, and never to an unmarked `PUT` or `DELETE`.
         ///
         /// This option also applies to those two methods, so a slow attempt can take effect after a later write.
         #[must_use]
@@ -142,7 +144,7 @@ impl fmt::Debug for Calls {
 
 impl Calls {
     pub fn new<S: Strategy>(balancer: &Balancer<S>) -> Self {
-        Self { balancer: balancer.erased(), wait_up_to: Duration::ZERO, attempt_within: None }
+        Self { balancer: balancer.erased(), wait_up_to: Duration::ZERO, attempt_within: None, healthy_within: None }
     }
 
     pub fn view(&self) -> &ServiceView {
@@ -237,8 +239,9 @@ impl Calls {
                 };
                 let (outcome, response, pick) = self.attempt(call, pick, limits, false).await;
                 // The attempt of a call without a deadline can time out at a holder that has frozen or lost its host.
-                let is_gone =
-                    outcome == Outcome::TimedOut && limits.deadline.is_none() && pick.stats().is_unreachable();
+                let is_gone = outcome == Outcome::TimedOut
+                    && limits.deadline.is_none()
+                    && matches!(pick.stats().breaker(), Breaker::Probing { .. });
                 match outcome {
                     _ if !call.can_resend() => return Ok((response, pick)),
                     Outcome::Misdirected | Outcome::NotConnected | Outcome::NotProcessed => {}
@@ -280,24 +283,38 @@ impl Calls {
         // The response to a streamed request may wait for the caller, however long that takes. A slow call for a role has
         // nowhere else to go.
         let expects_prompt_response = call.is_buffered() && !call.route().target.is_some_and(Target::is_role);
-        let unanswered_after = expects_prompt_response.then(|| {
-            self.attempt_within.filter(|_| may_retry).map_or(UNANSWERED_AFTER, |within| within.min(UNANSWERED_AFTER))
-        });
-        let mut guard = AttemptGuard::new(view, &pick, &span, limits, unanswered_after);
+        let patience = match self.healthy_within(call.route()) {
+            _ if !expects_prompt_response => Patience::declared(Duration::MAX),
+            Some(time) => Patience::declared(time),
+            None => Patience::default_up_to(self.attempt_within.filter(|_| may_retry).unwrap_or(Duration::MAX)),
+        };
+        let mut guard = AttemptGuard::new(view, &pick, &span, limits.deadline, patience);
         let (outcome, response) = select! {
             biased;
             finished = call.send(Attempt { pick: &pick, span: &span, buffer_for }).instrument(span.clone()) => finished,
-            never = ejection::detect_freeze(view, &pick) => match never {},
+            never = ejection::detect_freeze(view, &pick, self.hung_after(call.route())) => match never {},
             never = guard.watch() => match never {},
         };
         guard.finish(outcome);
         (outcome, response, pick)
     }
 
+    /// The time that the caller has declared. A call for a role ignores it, so that it still leaves a frozen holder.
+    fn healthy_within(&self, route: Route<'_>) -> Option<Duration> {
+        let own = route.request.and_then(|request| request.extensions.get::<HealthyWithin>());
+        own.map(|own| own.0).or(self.healthy_within).filter(|_| !route.target.is_some_and(Target::is_role))
+    }
+
+    /// When a pending attempt starts to probe its instance, and may leave one that is ejected. A server with a single
+    /// worker responds to no probe during a slow call.
+    fn hung_after(&self, route: Route<'_>) -> Duration {
+        self.healthy_within(route).unwrap_or_default().max(ejection::PROBE_AFTER)
+    }
+
     /// Waits until an attempt is overdue and another instance can take the call.
     async fn hedge(&self, route: Route<'_>, pick: &Pick, limits: Limits) -> Pick {
         let started = Instant::now();
-        sleep(self.attempt_within.map_or(ejection::PROBE_AFTER, |within| within.min(ejection::PROBE_AFTER))).await;
+        sleep(self.attempt_within.unwrap_or(Duration::MAX).min(self.hung_after(route))).await;
         loop {
             let is_late = self.attempt_within.is_some_and(|within| started.elapsed() >= within);
             if (is_late || limits.retry == RetryMode::Always && !pick.stats().is_responsive())
@@ -336,7 +353,8 @@ impl Calls {
         let mut skipped = None;
         let next = (0..RETRY_CANDIDATES_MAX).find_map(|_| {
             let next = self.balancer.pick_next(route, skipped.as_ref().or(Some(failed))).ok()?;
-            if next.stats().is_responsive() && next.stats().recent_errors_in_a_row() <= errors_max {
+            let errors = next.stats().breaker().errors_in_a_row();
+            if errors.is_some_and(|errors| errors <= errors_max || next.stats().recent_failures() == 0) {
                 return Some(next);
             }
             skipped = Some(next);
@@ -368,87 +386,6 @@ impl Calls {
     /// Waits until the view changes, or for one poll interval.
     async fn pause(&self, until: Instant) {
         let _ = timeout_at(until.min(Instant::now() + POLL_INTERVAL), self.view().changed()).await;
-    }
-}
-
-/// Records the outcome of an attempt, including an attempt that stays pending or is cancelled.
-struct AttemptGuard<'a> {
-    view: &'a ServiceView,
-    pick: &'a Pick,
-    span: &'a Span,
-    limits: Limits,
-    unanswered_after: Option<Duration>,
-    started: Instant,
-    /// The instance's response count at the start. `None` once the attempt can no longer count as unanswered.
-    responses: Option<u64>,
-    is_finished: bool,
-}
-
-impl<'a> AttemptGuard<'a> {
-    fn new(
-        view: &'a ServiceView,
-        pick: &'a Pick,
-        span: &'a Span,
-        limits: Limits,
-        unanswered_after: Option<Duration>,
-    ) -> Self {
-        let responses = Some(pick.stats().responses());
-        Self { view, pick, span, limits, unanswered_after, started: Instant::now(), responses, is_finished: false }
-    }
-
-    async fn watch(&mut self) -> std::convert::Infallible {
-        if let Some(after) = self.unanswered_after {
-            sleep(after).await;
-            self.count_unanswered();
-        }
-        pending().await
-    }
-
-    /// Counts the attempt against the instance, unless the instance has responded to another call in the meantime.
-    fn count_unanswered(&mut self) {
-        if self.responses.take() == Some(self.pick.stats().responses()) {
-            ejection::record_unanswered(self.view, self.pick);
-        }
-    }
-
-    fn finish(mut self, outcome: Outcome) {
-        self.is_finished = true;
-        match outcome.error_type() {
-            Some(error_type) => trace::record_error(self.span, error_type),
-            None => self.pick.stats().count_response(),
-        }
-        match outcome {
-            Outcome::Success => ejection::record_success(self.view, self.pick),
-            Outcome::ServerError { .. } | Outcome::GatewayError { .. } | Outcome::FinalError | Outcome::Lost => {
-                self.pick.stats().penalize(outcome.retry_after());
-                ejection::record_error(self.view, self.pick);
-            }
-            Outcome::NotConnected => ejection::record_unreachable(self.view, self.pick, self.started.elapsed()),
-            #[cfg(feature = "http")]
-            Outcome::Disappeared => ejection::record_unreachable(self.view, self.pick, Duration::ZERO),
-            Outcome::TimedOut => {
-                self.pick.stats().penalize(Duration::ZERO);
-                self.count_unanswered();
-            }
-            Outcome::NotProcessed | Outcome::Unrelated | Outcome::Misdirected => {}
-        }
-    }
-}
-
-impl Drop for AttemptGuard<'_> {
-    fn drop(&mut self) {
-        if self.is_finished {
-            return;
-        }
-        let is_expired = self.limits.remaining().is_zero();
-        trace::record_error(self.span, if is_expired { "timeout" } else { "cancelled" });
-        if is_expired {
-            self.pick.stats().penalize(Duration::ZERO);
-        }
-        let is_overdue = |after: Duration| self.started.elapsed() >= after.min(CANCELLED_UNANSWERED_AFTER);
-        if is_expired || self.unanswered_after.is_some_and(is_overdue) {
-            self.count_unanswered();
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 use super::{Outcome::*, *};
-use crate::discovery::{Instance, LeastBusy, RoundRobin};
+use crate::discovery::{Instance, LeastBusy, RoundRobin, breaker::Event};
 
 const ONCE: Limits = Limits { retry: RetryMode::Never, deadline: None };
 const SERVER_ERROR: Outcome = ServerError { retry_after: Duration::ZERO };
@@ -90,7 +90,7 @@ async fn unprocessed_call_is_always_retried() {
 
 #[tokio::test]
 async fn possibly_processed_call_is_retried_only_if_idempotent() {
-    for outcome in [Lost, SERVER_ERROR, GATEWAY_ERROR, TimedOut] {
+    for outcome in [Lost, SERVER_ERROR, Unavailable, GATEWAY_ERROR, TimedOut] {
         assert_eq!(with_outcomes(3, &[("a", outcome)], ONCE).await, ("a".into(), "a".into()), "{outcome:?}");
         assert_eq!(with_outcomes(3, &[("a", outcome)], IDEMPOTENT).await, ("ab".into(), "b".into()), "{outcome:?}");
         let all = ["a", "b", "c", "d", "e"].map(|id| (id, outcome));
@@ -134,7 +134,7 @@ async fn slow_attempt_is_not_hedged_to_an_unreachable_instance() {
     let (mut calls, _port) = calls(2);
     calls.attempt_within = Some(Duration::from_millis(200));
     let first = calls.balancer.pick().unwrap();
-    calls.balancer.pick_other(&first).unwrap().stats().unreachable(Instant::now(), Duration::ZERO);
+    calls.balancer.pick_other(&first).unwrap().stats().on(Event::Unreachable { took: Duration::ZERO }, Instant::now());
 
     assert_eq!(make(&calls, slow_a(), IDEMPOTENT).await.0, "a");
 }
@@ -143,7 +143,7 @@ async fn slow_attempt_is_not_hedged_to_an_unreachable_instance() {
 async fn trial_call_does_not_depend_on_the_ejected_instance() {
     let (calls, _port) = calls(2);
     let a = calls.balancer.pick().unwrap();
-    while !a.stats().unanswered(Instant::now()) {}
+    while a.stats().on(Event::Unanswered, Instant::now()).is_none() {}
     assert_eq!(make(&calls, slow_a(), IDEMPOTENT).await.0, "b");
 
     sleep(Duration::from_secs(2)).await;
@@ -162,7 +162,7 @@ async fn trial_call_does_not_depend_on_the_ejected_instance() {
 async fn without_idempotent_calls_one_other_call_is_the_trial() {
     let (calls, _port) = calls(2);
     let a = calls.balancer.pick().unwrap();
-    while !a.stats().unanswered(Instant::now()) {}
+    while a.stats().on(Event::Unanswered, Instant::now()).is_none() {}
     let failing = || Scripted { outcomes: &[("a", TimedOut)], ..Scripted::default() };
 
     sleep(Duration::from_secs(30)).await;
@@ -191,11 +191,44 @@ async fn slow_calls_do_not_count_against_an_instance_that_responds_to_others() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn call_within_its_declared_time_ejects_nothing_even_if_it_is_cancelled_or_probes_would_fail() {
+    for (cancelled_after, is_responsive) in [(19, true), (21, false)] {
+        let (mut calls, _port) = calls(1);
+        calls.healthy_within = Some(Duration::from_secs(20));
+        let slow = || timeout(Duration::from_secs(cancelled_after), make(&calls, slow_a(), ONCE));
+
+        let _ = tokio::join!(slow(), slow(), slow());
+
+        assert_eq!(calls.balancer.pick().unwrap().stats().is_responsive(), is_responsive);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pending_read_leaves_an_ejected_instance_only_after_its_declared_time() {
+    for (declared, moves_after) in [(None, 5), (Some(1), 5), (Some(20), 20)] {
+        let (mut calls, _port) = calls(2);
+        calls.healthy_within = declared.map(Duration::from_secs);
+        let a = calls.view().balancer(RoundRobin).pick().unwrap();
+        let started = Instant::now();
+        let eject = async { while a.stats().on(Event::Unanswered, started).is_none() {} };
+
+        let ((tried, _), ()) = tokio::join!(make(&calls, slow_a(), IDEMPOTENT), eject);
+
+        assert_eq!((&*tried, started.elapsed().as_secs()), ("ab", moves_after));
+    }
+}
+
 #[tokio::test]
 async fn put_is_retried_only_after_a_finished_attempt() {
-    for (outcome, tried) in
-        [(Lost, "ab"), (SERVER_ERROR, "ab"), (TimedOut, "a"), (GATEWAY_ERROR, "a"), (FinalError, "a")]
-    {
+    for (outcome, tried) in [
+        (Lost, "ab"),
+        (SERVER_ERROR, "ab"),
+        (TimedOut, "a"),
+        (Unavailable, "a"),
+        (GATEWAY_ERROR, "a"),
+        (FinalError, "a"),
+    ] {
         assert_eq!(with_outcomes(2, &[("a", outcome)], PUT).await.0, tried, "{outcome:?}");
     }
     assert_eq!(with_outcomes(2, &[("a", FinalError)], IDEMPOTENT).await.0, "a");
@@ -230,7 +263,7 @@ async fn retry_waits_for_a_short_pause_and_avoids_instances_that_ask_for_a_long_
 
 #[tokio::test(start_paused = true)]
 async fn retries_stop_while_all_instances_keep_failing() {
-    for (outcome, expected) in [(SERVER_ERROR, [3, 3, 1]), (GATEWAY_ERROR, [3, 1, 1])] {
+    for (outcome, expected) in [(SERVER_ERROR, [3, 3, 1]), (Unavailable, [3, 3, 1]), (GATEWAY_ERROR, [3, 1, 1])] {
         let (calls, _port) = calls(3);
         let outcomes = &["a", "b", "c"].map(|id| (id, outcome));
         for attempts in expected {
@@ -285,7 +318,7 @@ impl Call for RandomCall {
         let hangs = fastrand::u8(..10) < if attempt.pick.instance().id() < "c" { 9 } else { 1 };
         sleep(Duration::from_millis(if hangs { fastrand::u64(2_000..60_000) } else { fastrand::u64(..300) })).await;
         let overloaded = ServerError { retry_after: Duration::from_secs(fastrand::u64(..8)) };
-        let failures = [overloaded, GATEWAY_ERROR, FinalError, TimedOut, Lost, NotProcessed, NotConnected];
+        let failures = [overloaded, Unavailable, GATEWAY_ERROR, FinalError, TimedOut, Lost, NotProcessed, NotConnected];
         let outcome = failures.get(fastrand::usize(..20)).copied().unwrap_or(Success);
         self.attempts.lock()[index] = Some(outcome);
         (outcome, ())

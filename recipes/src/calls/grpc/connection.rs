@@ -25,7 +25,7 @@ use tonic::{
 use super::tls_guard::TlsGuard;
 use crate::{
     calls::BoxError,
-    discovery::{EndpointStats, Pick},
+    discovery::{EndpointStats, Pick, breaker::Breaker},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -147,7 +147,9 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        if self.stats.upgrade().is_some_and(|stats| stats.is_backing_off(Instant::now())) {
+        if let Some(Breaker::Probing { connect_after, .. }) = self.stats.upgrade().map(|stats| stats.breaker())
+            && Instant::now() < connect_after
+        {
             return Box::pin(async { Err(BackingOff(uri).into()) });
         }
         let connecting = self.tcp.call(uri.clone());

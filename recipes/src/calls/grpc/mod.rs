@@ -62,7 +62,7 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 /// The deadline of a call ([`tonic::Request::set_timeout`]) covers all attempts together. Without a deadline, a call that
 /// is not idempotent waits for as long as its instance hangs.
 ///
-/// If an instance has the metadata key `gRPC_port`, which grpc-spring publishes, calls go to that port.
+/// If an instance has the metadata key `gRPC_port` or `gRPC.port`, as grpc-spring publishes them, calls go to that port.
 ///
 /// An instance that has registered a TLS port is called only over TLS, which you configure with [`Grpc::endpoint`].
 /// Without that configuration, the call fails before anything is sent.

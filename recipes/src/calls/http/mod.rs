@@ -1,6 +1,7 @@
 //! A load-balancing middleware for reqwest.
 
 mod delivery;
+pub(super) mod services;
 
 use std::{
     sync::{Arc, Once},
@@ -9,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use delivery::Delivery;
+use futures_util::future::BoxFuture;
 use http::{
     Extensions, HeaderValue, Uri,
     header::{CONTENT_TYPE, RETRY_AFTER},
@@ -28,7 +30,7 @@ use super::{
     recipient::{name_recipient, take_outcome},
     trace,
 };
-use crate::discovery::{Balancer, Instance, RequestHead, Route, Strategy, Target};
+use crate::discovery::{Balancer, Instance, RequestHead, Route, SERVICE_KEY, ServiceView, Strategy, Target};
 
 /// The header of a request that must not be forwarded. After forwarding, its value is the original caller's address.
 #[doc(hidden)]
@@ -37,7 +39,8 @@ pub const FORWARDED: &str = "quorate-forwarded";
 /// A reqwest middleware that balances requests over the instances of a service. Created by [`Balancer::http`].
 ///
 /// It handles requests to `http://<service>/...` and `https://<service>/...`. Requests to other hosts, and requests with
-/// an explicit port, pass through unchanged, so a client can have one middleware for each service that it calls.
+/// an explicit port, pass through unchanged. To call several services, collect their balancers into
+/// [`HttpServices`](super::HttpServices).
 ///
 /// The [`calls`](crate::calls) module describes retries and ejection. If no instance is available, the request fails
 /// with a middleware error that contains [`NoInstances`](crate::discovery::NoInstances).
@@ -63,6 +66,19 @@ pub const FORWARDED: &str = "quorate-forwarded";
 ///
 /// A request uses TLS if its URL starts with `https://` or if the instance has registered a TLS port. It never falls
 /// back to plaintext. The certificate must be valid for the address that the instance has registered.
+/// `Response::url`, error messages and the `Host` header also show that address.
+///
+/// Set the client's `pool_idle_timeout` below the keep-alive timeout of the servers, because a `POST` fails if its server
+/// is just closing the connection.
+///
+/// # Redirects
+///
+/// reqwest follows redirects without the middleware, so a `Location` header must be relative or name a real host. If it
+/// names another host, reqwest removes only `Authorization` and cookies, so put credentials there.
+///
+/// Use 303 to redirect after processing a request. 307 and 308 state that the request has not been processed, so it can go
+/// to another instance if the first one then stops listening. A request that is not idempotent fails if the target of its
+/// redirect is unreachable.
 #[derive(Debug, Clone)]
 pub struct Http {
     calls: Calls,
@@ -108,6 +124,25 @@ impl Http {
         self
     }
 
+    #[doc(hidden)]
+    pub fn view(&self) -> &ServiceView {
+        self.calls.view()
+    }
+
+    /// Keeps the large future of a call out of the stack frames of the requests that only pass through.
+    fn dispatch<'a>(
+        &'a self,
+        request: Request,
+        extensions: &'a mut Extensions,
+        next: Next<'a>,
+    ) -> BoxFuture<'a, Result<Response>> {
+        if service_of(request.url()).is_some_and(|name| name.eq_ignore_ascii_case(self.view().service())) {
+            Box::pin(self.serve(request, extensions, next))
+        } else {
+            next.run(request, extensions)
+        }
+    }
+
     async fn serve(&self, mut request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
         let is_marked = extensions.get::<Idempotent>().is_some();
         let limits = Limits {
@@ -149,12 +184,13 @@ impl Http {
 #[async_trait]
 impl Middleware for Http {
     async fn handle(&self, request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
-        let url = request.url();
-        let is_ours = url.port().is_none()
-            && matches!(url.scheme(), "http" | "https")
-            && url.host_str().is_some_and(|host| host.eq_ignore_ascii_case(self.calls.view().service()));
-        if is_ours { self.serve(request, extensions, next).await } else { next.run(request, extensions).await }
+        self.dispatch(request, extensions, next).await
     }
+}
+
+/// The host of a URL that can name a service, in lower case.
+fn service_of(url: &Url) -> Option<&str> {
+    url.host_str().filter(|_| url.port().is_none() && matches!(url.scheme(), "http" | "https"))
 }
 
 impl ToTarget for reqwest_middleware::RequestBuilder {
@@ -245,19 +281,21 @@ impl HttpCall<'_> {
             // The instance may have processed the call before it redirected it.
             Some(Outcome::NotConnected) if is_redirected => Outcome::Unrelated,
             Some(outcome) => outcome,
-            None => classify_response(&head, body.error()),
+            None => classify_response(&head, body.error(), instance.metadata(SERVICE_KEY).is_some()),
         };
         (outcome, Ok(http::Response::from_parts(head, Body::wrap(body)).into()))
     }
 }
 
-fn classify_response(head: &Parts, body_error: Option<&reqwest::Error>) -> Outcome {
+fn classify_response(head: &Parts, body_error: Option<&reqwest::Error>, is_starter: bool) -> Outcome {
     let header = |name| head.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let retry_after = header(RETRY_AFTER).and_then(parse_retry_after).unwrap_or_default();
     let is_problem = || header(CONTENT_TYPE).is_some_and(|value| value.starts_with("application/problem+json"));
     match (head.status.as_u16(), body_error) {
         (502 | 504, _) if is_problem() => Outcome::FinalError,
         (502 | 504, _) => Outcome::GatewayError { retry_after },
+        // The content type alone proves nothing, because Spring can also use it when a handler times out.
+        (503, _) if !(head.headers.contains_key(RETRY_AFTER) || is_starter && is_problem()) => Outcome::Unavailable,
         // 501 and 505 would be the same on every instance.
         (500 | 503 | 506..600, _) => Outcome::ServerError { retry_after },
         (_, Some(error)) if error.is_timeout() => Outcome::TimedOut,
@@ -336,7 +374,7 @@ mod tests {
     fn retry_after_is_a_number_of_seconds_or_a_date() {
         let seconds = |value: &str| {
             let response = http::Response::builder().status(503).header(RETRY_AFTER, value).body(()).unwrap();
-            classify_response(&response.into_parts().0, None).retry_after().as_secs()
+            classify_response(&response.into_parts().0, None, false).retry_after().as_secs()
         };
 
         assert_eq!(["3", "-1", "soon", "Sun, 06 Nov 1994 08:49:37 GMT"].map(seconds), [3, 0, 0, 0]);

@@ -1,6 +1,6 @@
 //! Picks an instance for each request.
 //!
-//! Instances that have failed recently are ejected, unless no others remain. The `stats` module has the rules.
+//! Instances that have failed recently are ejected, unless no others remain. The `stats` and `breaker` modules have the rules.
 
 mod strategy;
 
@@ -120,7 +120,8 @@ impl<S: Strategy + ?Sized> Balancer<S> {
             route.target.is_none_or(|target| best(target).is_some_and(|best| Arc::ptr_eq(best, endpoint)))
         };
         let mut eligible = pool.unresponsive.iter().filter(is_eligible);
-        let endpoint = eligible.find(|endpoint| endpoint.stats.begin_trial(Instant::now(), is_hedged))?;
+        let offer = super::breaker::Event::TrialOffered { is_hedged };
+        let endpoint = eligible.find(|endpoint| endpoint.stats.on(offer, Instant::now()).is_some())?;
         Some(Pick::new(endpoint, Vec::new()))
     }
 

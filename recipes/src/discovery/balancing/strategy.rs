@@ -22,6 +22,9 @@ pub trait Strategy: Send + Sync + 'static {
 
     /// Like [`Strategy::choose_among`], for strategies that also need the request. HTTP and gRPC calls use this method.
     ///
+    /// This strategy spreads requests with the header `x-canary` over the canaries, and the rest over the other instances.
+    /// It uses the `fastrand` crate.
+    ///
     /// ```
     /// use std::sync::Arc;
     ///
@@ -36,8 +39,10 @@ pub trait Strategy: Send + Sync + 'static {
     ///
     ///     fn choose_for(&self, turn: usize, candidates: &Candidates<'_>, request: RequestHead<'_>) -> usize {
     ///         let is_canary = request.headers.contains_key("x-canary");
-    ///         let matching = candidates.instances().iter().position(|one| one.has_tag("canary") == is_canary);
-    ///         matching.unwrap_or(turn % candidates.count())
+    ///         let is_match = |index: &usize| candidates.instance(*index).has_tag("canary") == is_canary;
+    ///         let matching: Vec<usize> = (0..candidates.count()).filter(is_match).collect();
+    ///         // Both kinds of request advance `turn`, so rotating with it could skip some instances.
+    ///         fastrand::choice(matching).unwrap_or(turn % candidates.count())
     ///     }
     /// }
     /// ```
@@ -129,8 +134,8 @@ impl Strategy for Random {
 /// load is the number of calls in flight divided by its weight. A call is in flight for as long as its
 /// [`Pick`](super::Pick) exists, so keep the pick until the response has arrived.
 ///
-/// A failed HTTP or gRPC attempt counts as load for 5 s more, and up to three more instances are drawn while the best
-/// one has such failures.
+/// A failed HTTP or gRPC attempt counts as load for 5 s more, or for its `Retry-After` of up to 30 s. Up to three more
+/// instances are drawn while the best one has such failures.
 #[derive(Debug, Clone)]
 pub struct LeastBusy {
     /// In lower case.
@@ -313,7 +318,9 @@ mod tests {
             }
             let view = ServiceView::fixed("a", all);
             for endpoint in view.listing().endpoints.iter().filter(|endpoint| failing.contains(endpoint.node())) {
-                while !endpoint.stats.errored(tokio::time::Instant::now()) {}
+                while endpoint.stats.on(crate::discovery::breaker::Event::Failed, tokio::time::Instant::now()).is_none()
+                {
+                }
             }
             let balancer = view.balancer(LeastBusy::default().prefer_zone("eu"));
 

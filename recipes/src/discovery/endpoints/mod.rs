@@ -1,5 +1,6 @@
 //! Instances with their call statistics, and the pools that balancers pick from. A view owns them for all its balancers.
 
+pub(crate) mod breaker;
 pub(super) mod list;
 pub(super) mod pool;
 pub(super) mod stats;

@@ -166,7 +166,7 @@ fn instances(list: &EndpointList) -> Arc<[Arc<Instance>]> {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
+    use super::{super::breaker::Event, *};
 
     fn listing(n: usize) -> Listing {
         let failures = Arc::default();
@@ -218,11 +218,11 @@ mod tests {
         assert_eq!(ids(&listing), "01");
     }
 
-    #[cfg(any(feature = "grpc", feature = "http"))]
     #[test]
     fn at_most_half_of_the_instances_are_ejected_for_error_responses() {
         let listing = listing(4);
-        let fail = |index: usize| (0..5).for_each(|_| _ = listing.endpoints.at(index).stats.errored(Instant::now()));
+        let fail =
+            |index: usize| (0..5).for_each(|_| _ = listing.endpoints.at(index).stats.on(Event::Failed, Instant::now()));
 
         fail(0);
         fail(1);
@@ -235,7 +235,9 @@ mod tests {
         assert_eq!(ids(&listing), "0123");
 
         // Any number of unreachable instances is ejected.
-        (0..3).for_each(|index| assert!(listing.endpoints.at(index).stats.unreachable(Instant::now(), Duration::ZERO)));
+        for index in 0..3 {
+            listing.endpoints.at(index).stats.on(Event::Unreachable { took: Duration::ZERO }, Instant::now());
+        }
         assert_eq!(ids(&listing), "3");
     }
 }

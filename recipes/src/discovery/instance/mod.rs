@@ -286,10 +286,33 @@ impl Instance {
         self.metadata(key::ZONE)
     }
 
-    /// The instance's share of requests relative to other instances. Weight 0 takes it out of service, and a missing or
-    /// malformed weight counts as 1.
+    /// The instance's share of requests relative to other instances. Weight 0 takes it out of service.
+    ///
+    /// A weight is a whole number, such as `5`, `5.0` or `1e3`. A missing weight counts as 1. So does any other value, with
+    /// a warning in the logs of the instance and of its callers.
     pub fn weight(&self) -> u32 {
-        self.metadata(key::WEIGHT).and_then(|weight| weight.trim().parse().ok()).unwrap_or(1)
+        self.metadata(key::WEIGHT).and_then(Self::parse_weight).unwrap_or(1)
+    }
+
+    #[doc(hidden)]
+    pub fn parse_weight(text: &str) -> Option<u32> {
+        let number: f64 = text.trim().parse().ok()?;
+        Some(number as u32).filter(|weight| f64::from(*weight) == number)
+    }
+
+    /// Warns of an invalid weight, unless the previous version of the instance had it too.
+    pub(super) fn check_weight(&self, previous: Option<&Self>) {
+        if let Some(weight) = self.metadata(key::WEIGHT)
+            && Self::parse_weight(weight).is_none()
+            && previous.and_then(|previous| previous.metadata(key::WEIGHT)) != Some(weight)
+        {
+            tracing::warn!(
+                service = self.name(),
+                id = self.id(),
+                weight,
+                "invalid weight counts as 1; use a whole number, and give the other instances larger ones for a small share"
+            );
+        }
     }
 
     /// The version of the instance.

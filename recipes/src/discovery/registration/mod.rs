@@ -78,6 +78,7 @@ impl Registration {
         override_path: Option<String>,
     ) -> Self {
         let path: Arc<str> = path.into();
+        desired.instance.check_weight(None);
         let declared = client.declare("service", &path, desired.instance.uri());
         // A watch channel holds only the latest value, so it cannot fill up.
         let desired = Arc::new(watch::Sender::new(desired));

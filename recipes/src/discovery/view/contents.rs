@@ -103,6 +103,7 @@ impl Contents {
         if before.is_some_and(|before| *before.instance == instance) {
             return;
         }
+        instance.check_weight(before.map(|before| &*before.instance));
         let stats = match before.filter(|before| is_same_process(&before.instance, &instance)) {
             Some(before) => before.stats.clone(),
             None => Arc::new(EndpointStats::new(node, self.failures.clone())),

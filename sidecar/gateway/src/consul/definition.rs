@@ -62,7 +62,7 @@ pub(super) async fn parse(
 fn parse_meta(fields: &mut Fields, definition: &mut Definition, extras: &mut Extras) -> Result<(), ApiError> {
     let mut metadata: BTreeMap<String, String> = fields.take("Meta")?.unwrap_or_default();
     let sent_weight = metadata.remove("weight");
-    definition.weight = sent_weight.as_ref().and_then(|text| text.parse().ok());
+    definition.weight = sent_weight.as_deref().and_then(Instance::parse_weight);
     if let Some(weights) = fields.take("Weights")? {
         let mut weights = Fields::new("Weights", weights)?;
         definition.weight = weights.take("Passing")?.filter(|passing| *passing != 1).or(definition.weight);
