@@ -1,18 +1,20 @@
 //! What the wiring uses to build the state of a service.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use quorate::Client;
-use quorate_recipes::{Config, Discovery, Locks, discovery::Balancer, election::Roles};
+use quorate_recipes::{Config, Discovery, Locks, election::Roles};
 
 use crate::{
     HttpClient, Result,
-    calls::{Services, strategy::Configured, tls::ClientTls},
+    calls::{Callee, http_client, strategy::Configured, tls::ClientTls},
     error::context,
     settings::{Settings, StartOffline, check::Names},
     telemetry::Metrics,
@@ -21,6 +23,8 @@ use crate::{
 const RESERVED_ROOTS: [&str; 7] = ["services", "config", "config-status", "tasks-status", "locks", "jobs", "zookeeper"];
 const RUN_WITHIN_DEFAULT: Duration = Duration::from_secs(10);
 const CALL_WAIT_DEFAULT: Duration = Duration::from_secs(1);
+/// The services that one client opens together. Each can have a cache file open, and a process may have only 256 files.
+const OPENING_MAX: usize = 128;
 
 /// The argument of the wiring function. It provides settings, locks, and clients for other services.
 ///
@@ -136,7 +140,18 @@ impl Boot {
     /// Other URLs work as in reqwest, including those of a service that is missing from this list, and only they
     /// use the proxy of the environment. Requests time out after 10 s by default, which excludes
     /// the wait for the holder of a role. The body of a response from a declared service may take longer, unless it pauses
-    /// for 10 s. HTTPS needs the `https` feature. [`CalledService`](crate::CalledService) shows how to add middleware.
+    /// for 10 s, so send heartbeats more often than axum's default of 15 s. A timeout that you set covers the body too.
+    ///
+    /// [`CalledService`](crate::CalledService) shows how to add middleware. For a declared service, a middleware can shorten
+    /// the default timeout, but cannot read or extend it, and is dropped when it passes. Set a timeout to avoid that.
+    ///
+    /// HTTPS needs the `https` feature, or a TLS feature of your own dependency on reqwest. The files of
+    /// `quorate.calls.tls` are checked every 5 s. If they are invalid, the service logs an error and keeps the previous ones.
+    /// An expired certificate does not affect readiness. On macOS and Windows, the system verifies each server that `ca`
+    /// does not. The same applies to forwarded requests.
+    ///
+    /// If reqwest has native-tls, the files are reloaded only if it also has rustls and `cert` is set. Otherwise, the service
+    /// warns at startup, and needs a restart after a renewal. With native-tls on macOS and Windows, use a key in PKCS#8.
     ///
     /// ```
     /// # async fn example(boot: quorate_starter::Boot) -> anyhow::Result<()> {
@@ -154,18 +169,20 @@ impl Boot {
         self.http_for(services.into_iter().map(Into::into).collect()).await
     }
 
-    async fn http_for(&self, names: Vec<String>) -> Result<HttpClient, BootError> {
-        let mut services = Services::default();
-        for name in names {
-            let Callee { balancer, wait, timeout } = self.callee(&name).await?;
-            services.add(balancer.view(), balancer.http().wait_up_to(wait), timeout);
-        }
-        let client = self.client_tls().and_then(|tls| services.into_client(tls, self.client.metrics().clone()));
+    async fn http_for(&self, names: BTreeSet<String>) -> Result<HttpClient, BootError> {
+        let opening: Vec<_> = names.iter().map(|name| self.callee(name)).collect();
+        let callees: Vec<_> = stream::iter(opening).buffered(OPENING_MAX).try_collect().await?;
+        let idle_time = self.settings.get("quorate.calls.max-idle-time")?;
+        let metrics = self.client.metrics().clone();
+        let client = self.client_tls().and_then(|tls| http_client(&callees, tls, idle_time, metrics));
         Ok(client.map_err(|error| context("cannot create the HTTP client", error))?)
     }
 
     /// Returns a tonic channel that balances calls over the instances of a service, configured by
     /// `quorate.calls.SERVICE`. There is no default deadline, because it would also limit streams.
+    ///
+    /// For other TLS options, such as one `domain_name` for all instances, replace the configuration with
+    /// `.endpoint(move |endpoint| endpoint.tls_config(tls.clone()))`, which is not reloaded.
     ///
     /// Requires the `grpc` feature. The [settings reference](crate::settings_reference#calls) lists the keys.
     ///
@@ -183,10 +200,13 @@ impl Boot {
     /// This method is cancel safe.
     #[cfg(feature = "grpc")]
     pub async fn grpc(&self, service: &str) -> Result<quorate_recipes::calls::Grpc, BootError> {
-        let Callee { balancer, wait, timeout } = self.callee(service).await?;
+        let Callee { balancer, wait, timeout, healthy_within } = self.callee(service).await?;
         let mut channel = self.client_tls()?.for_grpc(balancer.grpc().wait_up_to(wait))?;
         if let Some(timeout) = timeout {
             channel = channel.default_timeout(timeout);
+        }
+        if let Some(time) = healthy_within {
+            channel = channel.healthy_within(time);
         }
         Ok(channel)
     }
@@ -204,6 +224,7 @@ impl Boot {
         self.names.lock().insert("calls", service);
         let wait = self.settings.get(&format!("quorate.calls.{service}.wait"))?.unwrap_or(CALL_WAIT_DEFAULT);
         let timeout = self.settings.timeout(&format!("quorate.calls.{service}.timeout"))?;
+        let healthy_within = self.settings.timeout(&format!("quorate.calls.{service}.healthy-within"))?;
         let strategy = Configured::read(&self.settings, service)?;
         let mut builder = Discovery::curator(&self.client, &self.settings.local.discovery_root).service(service);
         if let Some(directory) = &self.settings.local.cache_dir {
@@ -213,7 +234,7 @@ impl Boot {
             builder = builder.optional();
         }
         let view = builder.watch().await.map_err(|error| context(format!("cannot watch service {service}"), error))?;
-        Ok(Callee { balancer: view.balancer(strategy), wait, timeout })
+        Ok(Callee { balancer: view.balancer(strategy), wait, timeout, healthy_within })
     }
 
     /// Records a name, and returns the prefix of its settings.
@@ -248,13 +269,6 @@ impl fmt::Debug for Boot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Boot").field("name", &self.name()).finish_non_exhaustive()
     }
-}
-
-/// A service that this one calls.
-pub(crate) struct Callee {
-    pub(crate) balancer: Balancer<Configured>,
-    wait: Duration,
-    pub(crate) timeout: Option<Duration>,
 }
 
 /// Whether the text is exactly one part of a key and of a path.

@@ -168,7 +168,15 @@ impl Starter {
     /// working directory or in `config/`.
     ///
     /// If the program links aws-lc, this makes it the default provider of rustls. Otherwise, if reqwest has TLS, it
-    /// installs ring. To select a provider yourself, install it before you call this function.
+    /// installs ring. To select a provider yourself, call its `install_default` before this function.
+    ///
+    /// Without a default provider, some TLS clients panic, so build them after this call:
+    ///
+    /// | The program has | Clients that panic earlier |
+    /// |---|---|
+    /// | aws-lc, as with reqwest's defaults or the AWS SDK | Those that let rustls choose, such as Redis. With only the AWS SDK's aws-lc and `https`, also reqwest |
+    /// | Only ring, and rustls in reqwest, as with `https` | reqwest, even for plaintext |
+    /// | Only ring, and native-tls or no TLS in reqwest | None |
     pub fn new() -> Self {
         calls::tls::install_provider();
         Self { sources: Sources::of_process(), telemetry: false, program: None, launcher: Launcher::default() }

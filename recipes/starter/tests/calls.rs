@@ -19,19 +19,22 @@ use axum::{
     response::IntoResponse,
     routing::{any, get, post},
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::join_all, stream};
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_recipes::{
     Discovery, Instance, Registry,
-    calls::Idempotent,
+    calls::{HealthyWithin, Idempotent},
     discovery::{InstanceBuilder, Status},
 };
 use quorate_starter::{
-    Boot, Leadership, Problem, Result, Service,
+    Boot, Leadership, Problem, Result, Service, Target, ToTarget,
     testing::{TestService, TestServiceBuilder},
 };
-use quorate_testkit::wait::eventually;
+use quorate_testkit::{
+    proxy::{Link, Proxy},
+    wait::{PATIENCE, eventually},
+};
 use tokio::{
     net::TcpStream,
     sync::{oneshot, watch},
@@ -42,7 +45,10 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 async fn start(builder: TestServiceBuilder, name: &str, router: Router) -> (TestService, Boot) {
     let (sender, boot) = oneshot::channel();
+    let own = [name.to_owned()];
     let wiring = async move |boot: Boot| -> Result<Service> {
+        // This allows settings for calls to the service itself.
+        boot.http(own).await?;
         sender.send(boot.clone()).unwrap();
         Ok(boot.service(()).router(router))
     };
@@ -115,7 +121,7 @@ async fn failed_call_or_interrupted_work_of_an_instance_is_not_retried() -> Resu
         for (method, from, expected) in [
             (Method::GET, "handler", expected),
             (Method::PUT, "handler", expected),
-            (Method::DELETE, "proxy", expected),
+            (Method::DELETE, "proxy", 1),
             (Method::GET, "proxy", 2),
         ] {
             let request = boot.http(["orders"]).await?.request(method.clone(), "http://orders/");
@@ -129,6 +135,73 @@ async fn failed_call_or_interrupted_work_of_an_instance_is_not_retried() -> Resu
         HealthClient::new(boot.grpc("orders").await?).check(request).await.unwrap_err();
         assert_eq!(runs.swap(0, SeqCst), expected, "gRPC after {status}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn slow_calls_move_their_key_only_if_they_exceed_the_declared_time() -> Result<()> {
+    let router = |name| named(name).route("/slow", post(pending::<()>));
+    let (first, default) = start(TestService::builder(), "reports", router("first")).await;
+    let builder = first.replica().set("quorate.calls.reports.healthy-within", "1h");
+    let (_second, patient) = start(builder, "reports", router("second")).await;
+    let moves = async |boot: &Boot, seconds: Option<u64>| {
+        let http = boot.http(["reports"]).await.unwrap();
+        let call = |path| http.post(format!("http://reports/{path}")).to(Target::key("cart"));
+        let served_by = async || call("").send().await.unwrap().text().await.unwrap();
+        let home = served_by().await;
+        let slow = (0..3).map(|_| match seconds {
+            Some(seconds) => call("slow").with_extension(HealthyWithin(Duration::from_secs(seconds))).send(),
+            None => call("slow").send(),
+        });
+        tokio::time::timeout(Duration::from_millis(2500), join_all(slow)).await.unwrap_err();
+        served_by().await != home
+    };
+
+    let moved = tokio::join!(
+        moves(&default, None),
+        moves(&default, Some(3600)),
+        moves(&patient, None),
+        moves(&patient, Some(1))
+    );
+
+    assert_eq!(moved, (true, false, false, true));
+    Ok(())
+}
+
+/// In turn, they would take over two minutes.
+#[tokio::test]
+async fn many_services_are_opened_together() -> Result<()> {
+    let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+    let link = Link::with_buffers(1024, 64 * 1024);
+    let proxy = Proxy::start("127.0.0.1:0", ensemble.endpoint(1).trim_start_matches("http://"), link.clone()).await?;
+    let builder = TestService::builder().endpoint([format!("http://{}", proxy.address())]);
+    let (_service, boot) = start(builder, "service-99", named("last")).await;
+    link.change(|faults| faults.delay = Duration::from_millis(100));
+
+    let http = tokio::time::timeout(PATIENCE, boot.http((0..200).map(|number| format!("service-{number}")))).await??;
+
+    link.change(|faults| faults.delay = Duration::ZERO);
+    assert_eq!(http.post("http://service-99/").send().await?.text().await?, "last");
+    Ok(())
+}
+
+#[tokio::test]
+async fn middleware_sees_the_error_of_an_explicit_timeout() -> Result<()> {
+    fn fall_back<'a>(
+        request: reqwest::Request,
+        extensions: &'a mut axum::http::Extensions,
+        next: reqwest_middleware::Next<'a>,
+    ) -> futures_util::future::BoxFuture<'a, reqwest_middleware::Result<reqwest::Response>> {
+        Box::pin(async {
+            assert!(next.run(request, extensions).await.unwrap_err().is_timeout());
+            Ok(axum::http::Response::new("fallback").into())
+        })
+    }
+    let builder = TestService::builder().set("quorate.calls.orders.timeout", "200ms");
+    let (_service, boot) = start(builder, "orders", Router::new().fallback(pending::<()>)).await;
+    let http = reqwest_middleware::ClientBuilder::from_client(boot.http(["orders"]).await?).with(fall_back).build();
+
+    assert_eq!(http.get("http://orders/").send().await?.text().await?, "fallback");
     Ok(())
 }
 
@@ -165,15 +238,19 @@ async fn grpc_call_uses_the_port_that_grpc_spring_publishes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn connection_is_not_reused_when_gunicorn_would_close_it() -> Result<()> {
+async fn connection_is_not_reused_when_gunicorn_would_close_it_unless_the_idle_time_is_raised() -> Result<()> {
     let router = Router::new().fallback(async |ConnectInfo(peer): ConnectInfo<SocketAddr>| peer.to_string());
-    let (_service, boot) = start(TestService::builder(), "orders", router).await;
+    let (service, boot) = start(TestService::builder(), "orders", router).await;
     let http = boot.http(["orders"]).await?;
+    let (_shop, boot) = start(service.replica().set("quorate.calls.max-idle-time", "50s"), "shop", Router::new()).await;
+    let raised = boot.http(["stock"]).await?;
     let first = http.post("http://orders/").send().await?.text().await?;
+    let kept = raised.post(service.url("/")).send().await?.text().await?;
 
     sleep(Duration::from_secs(2)).await;
 
     assert_ne!(http.post("http://orders/").send().await?.text().await?, first);
+    assert_eq!(raised.post(service.url("/")).send().await?.text().await?, kept);
     Ok(())
 }
 

@@ -13,19 +13,22 @@ use async_trait::async_trait;
 use axum::http::Extensions;
 use quorate::metrics::Metrics;
 use quorate_recipes::{
-    ServiceView,
-    calls::{Http, send_traced},
+    calls::{Http, HttpServices, send_traced},
+    discovery::Balancer,
 };
 use reqwest::{Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
 
 pub(crate) use self::routing::CONNECT_TIMEOUT;
-use self::{default_timeout::TIMEOUT_DEFAULT, duration::RecordDuration, routing::ServiceCall, tls::ClientTls};
+use self::{
+    default_timeout::TIMEOUT_DEFAULT, duration::RecordDuration, routing::ServiceCall, strategy::Configured,
+    tls::ClientTls,
+};
 use crate::{Result, Target};
 
 /// No request may be sent on a connection that the server is closing. Gunicorn does that after 2 s, and Uvicorn and
 /// Node.js after 5 s.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const IDLE_TIME_DEFAULT: Duration = Duration::from_secs(1);
 
 /// A reqwest client that calls services by name. See [`Boot::http`](crate::Boot::http) for an example.
 pub type HttpClient = ClientWithMiddleware;
@@ -72,40 +75,42 @@ impl CalledService {
     }
 }
 
-/// Passes each request to the balancer of the service that its host names.
-#[derive(Default)]
-pub(crate) struct Services {
-    by_host: BTreeMap<String, Route>,
+/// A declared service, with the settings of the calls to it.
+pub(crate) struct Callee {
+    pub(crate) balancer: Balancer<Configured>,
+    pub(crate) wait: Duration,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) healthy_within: Option<Duration>,
 }
 
-struct Route {
-    service: CalledService,
-    view: ServiceView,
-    balancer: Http,
-    timeout: Option<Duration>,
+impl Callee {
+    fn http(&self) -> Http {
+        let http = self.balancer.http().wait_up_to(self.wait).bypasses_proxy();
+        self.healthy_within.into_iter().fold(http, Http::healthy_within)
+    }
+}
+
+/// Adds the starter's timeouts and routing to the balancers of the declared services.
+struct Services {
+    balancers: HttpServices,
+    timeouts: BTreeMap<String, Duration>,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot call service {0}: it is not declared, and the DNS lookup failed; add it to `Boot::http`, or check DNS")]
 pub(crate) struct UndeclaredService(String, #[source] Error);
 
-impl Services {
-    pub(crate) fn add(&mut self, view: &ServiceView, balancer: Http, timeout: Option<Duration>) {
-        let service = view.service();
-        let route = Route {
-            service: CalledService(service.into()),
-            view: view.clone(),
-            balancer: balancer.bypasses_proxy(),
-            timeout,
-        };
-        self.by_host.insert(service.to_ascii_lowercase(), route);
-    }
-
-    pub(crate) fn into_client(self, tls: &ClientTls, metrics: Metrics) -> Result<HttpClient> {
-        let builder = tls.for_http()?.timeout(TIMEOUT_DEFAULT).pool_idle_timeout(IDLE_TIMEOUT);
-        let client = routing::configure(builder).build()?;
-        Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(self).with(routing::scope_attempt).build())
-    }
+pub(crate) fn http_client(
+    callees: &[Callee],
+    tls: &ClientTls,
+    idle_time: Option<Duration>,
+    metrics: Metrics,
+) -> Result<HttpClient> {
+    let timeouts = callees.iter().filter_map(|one| Some((one.balancer.view().service().to_owned(), one.timeout?)));
+    let services = Services { balancers: callees.iter().map(Callee::http).collect(), timeouts: timeouts.collect() };
+    let builder = tls.for_http()?.timeout(TIMEOUT_DEFAULT).pool_idle_timeout(idle_time.unwrap_or(IDLE_TIME_DEFAULT));
+    let client = routing::configure(builder).build()?;
+    Ok(ClientBuilder::new(client).with(RecordDuration(metrics)).with(services).with(routing::scope_attempt).build())
 }
 
 #[async_trait]
@@ -116,22 +121,23 @@ impl Middleware for Services {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response, Error> {
-        let host = request.url().domain().filter(|_| request.url().port().is_none());
-        let response = match host.and_then(|host| self.by_host.get(host)) {
-            Some(route) => {
+        let response = match self.balancers.get(request.url()) {
+            Some(balancer) => {
+                let view = balancer.view();
                 // The default would expire during a failover. It still limits each attempt.
                 let is_for_role = extensions.get().is_some_and(Target::is_role);
                 let default = (!is_for_role).then_some(TIMEOUT_DEFAULT);
-                let explicit = request.timeout().copied().or(route.timeout);
+                let explicit = request.timeout().or(self.timeouts.get(view.service())).copied();
                 *request.timeout_mut() = explicit.or(default);
-                let call = ServiceCall::new(&route.view, explicit.is_none());
-                extensions.insert(route.service.clone());
-                routing::CALL.scope(Some(call), route.balancer.handle(request, extensions, next)).await
+                let call = ServiceCall::new(view, explicit.is_none());
+                extensions.insert(CalledService(view.service().into()));
+                routing::CALL.scope(Some(call), balancer.handle(request, extensions, next)).await
             }
             None => {
                 // A middleware can pass on the extensions of another request.
                 extensions.remove::<CalledService>();
                 // A parsed URL has lost a default port, so only DNS distinguishes `http://minio:80/` from a forgotten service.
+                let host = request.url().domain().filter(|_| request.url().port().is_none());
                 let name = host.filter(|host| !host.contains('.')).map(str::to_owned);
                 match (routing::CALL.scope(None, send_traced(request, extensions, next)).await, name) {
                     (Err(error), Some(name)) if quorate_common::error_chain(&error).contains("dns error") => {

@@ -32,8 +32,10 @@ pub use self::caller::CallerAddress;
 pub(crate) use self::upstream::Upstreams;
 use self::{caller::Replicas, exchange::Exchange, recording::Recording, upstream::Dialer};
 use crate::{
-    Boot, BootError, Problem, Result, Target, boot::Callee, calls::duration::CallDuration,
-    middleware::observation::OTHER, refusal,
+    Boot, BootError, Problem, Result, Target,
+    calls::{Callee, duration::CallDuration},
+    middleware::observation::OTHER,
+    refusal,
 };
 
 /// Lets any replica accept a request that requires a [role](crate::Roles), for callers such as an outside load balancer.

@@ -114,7 +114,7 @@ impl Server {
             let instance = Instance::builder(&local.name).listener(listener);
             return Ok(App::new(client, instance).register(false));
         }
-        let status = match local.get(&format!("{DISCOVERY}.initial-status"))? {
+        let status = match self.parts.boot.settings.get(&format!("{DISCOVERY}.initial-status"))? {
             Some(StatusSetting::Up) | None => Status::Up,
             Some(StatusSetting::OutOfService) => Status::OutOfService,
             Some(StatusSetting::Down) => Status::Down,

@@ -169,6 +169,20 @@ async fn instance_starts_with_its_initial_status_until_an_operator_enables_it() 
 }
 
 #[tokio::test]
+async fn initial_status_in_the_ensemble_replaces_that_of_the_file_for_its_profile() {
+    const KEY: &str = "spring.cloud.zookeeper.discovery.initial-status";
+    let (ensemble, client) = ensemble().await;
+    client.create(&format!("/config/orders,green/{KEY}")).data("UP").parents().await.unwrap();
+
+    let [blue, green] = ["blue", "green"].map(|profile| {
+        Process::spawn(&ensemble.endpoint(1), &format!("{KEY}: OUT_OF_SERVICE"), &[("SPRING_PROFILES_ACTIVE", profile)])
+    });
+
+    blue.logged("the initial status is OUT_OF_SERVICE").await;
+    green.ready().await;
+}
+
+#[tokio::test]
 async fn weekday_in_the_style_of_quartz_logs_a_warning() {
     let (ensemble, _client) = ensemble().await;
 
