@@ -168,6 +168,33 @@ async fn stalled_leader_stays_if_its_followers_are_almost_as_slow() {
     cluster.stop().await;
 }
 
+/// The followers have caught up, and look healthy, by the time that the leader's disk counts as stalled.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
+async fn stalled_leader_of_a_quiet_ensemble_stays_until_a_commit_is_prompt() {
+    let cluster = Cluster::started(3).await;
+    let first = cluster.leader().await;
+    let leader = cluster.member(first);
+    let session = leader.open_session(40_000).await;
+    let term = leader.status().term;
+    let has_election = async || cluster.running().any(|(_, running)| running.status().term > term);
+    let slow = HungDisks(cluster.followers(first).iter().map(|member| log_write(&cluster, *member)).collect());
+    let delay = format!("sleep({})", (STALLED_AFTER / 2).as_millis());
+    slow.0.iter().for_each(|point| fail::cfg(point, &delay).unwrap());
+    let hung = HungDisks::of(&cluster, &[first]);
+
+    leader.write(session, create("/slow")).await;
+    drop(slow);
+    let has_lasted = async || leader.status().pending_write_age > STALLED_AFTER * 2;
+    quorate_testkit::wait::eventually("a long stall", has_lasted).await;
+    assert!(!has_election().await);
+
+    let _write = leader.propose(session, create("/prompt"));
+    quorate_testkit::wait::eventually("an election", has_election).await;
+    drop(hung);
+    cluster.stop().await;
+}
+
 /// After a power loss, the member could otherwise accept a leader of an earlier term than its snapshot's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn received_snapshot_is_stored_after_the_vote_of_its_sender() {

@@ -3,17 +3,21 @@
 //! Such a leader still sends heartbeats, so no follower starts an election. This task gathers the facts, and acts on
 //! the decision of the [`policy`].
 
+mod commit_times;
 mod policy;
 
 use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::MemberId;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::policy::{Disk, Follower, Reason, Situation};
+use self::{
+    commit_times::CommitTimes,
+    policy::{Disk, Follower, Reason, Situation},
+};
 use super::{stalled_disk::CHECK_INTERVAL, status::StatusView};
 use crate::{
     clock::sleep_with_others, ensemble::leader::transfer::LeadershipTransfer, injection::is_injected, status::Condition,
@@ -29,18 +33,12 @@ impl StepDown {
     /// Runs until stopped. It is idle unless this member is the leader.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let mut leadership = self.view.leadership.clone();
-        // While the disk is stalled: the last index of the log, and when it was read.
-        let mut sample: Option<(u64, Instant)> = None;
+        let mut commits = CommitTimes::default();
         let check = async {
             while let Ok(term) = leadership.wait_for(|now| now.leads).await.map(|now| now.term) {
-                sample = sample.filter(|_| self.view.is_disk_stalled());
-                let expected = sample.take_if(|(_, at)| at.elapsed() >= CHECK_INTERVAL).map(|(index, _)| index);
-                if let Some((reason, successor)) = self.situation(term, expected).decide() {
+                let followers_commit = self.commits_are_prompt(term, &mut commits);
+                if let Some((reason, successor)) = self.situation(term, followers_commit).decide() {
                     self.step_down(term, reason, successor).await;
-                }
-                if sample.is_none() && self.view.is_disk_stalled() {
-                    let last_index = self.view.raft.metrics().borrow_watched().last_log_index;
-                    sample = Some((last_index.unwrap_or_default(), Instant::now()));
                 }
                 sleep_with_others(self.view.timing.heartbeat_every()).await;
             }
@@ -51,7 +49,7 @@ impl StepDown {
     /// The member that should lead next; `None` if this one is not the leader, or no other voter responds.
     pub(crate) fn successor(&self) -> Option<MemberId> {
         let leadership = *self.view.leadership.borrow();
-        self.situation(leadership.term, None).successor().filter(|_| leadership.leads)
+        self.situation(leadership.term, false).successor().filter(|_| leadership.leads)
     }
 
     async fn step_down(&self, term: u64, reason: Reason, successor: MemberId) {
@@ -75,14 +73,21 @@ impl StepDown {
         }
     }
 
-    /// Followers with working disks have committed the `expected` index by now. Their reports alone could be out of date.
-    fn situation(&self, term: u64, expected: Option<u64>) -> Situation {
+    fn commits_are_prompt(&self, term: u64, commits: &mut CommitTimes) -> bool {
+        // A leader with a full queue proposes nothing, so no later commit could show that the followers have recovered.
+        let is_blocked = !self.view.log.has_capacity();
+        let metrics = self.view.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        commits.sample(term, metrics.last_log_index, metrics.local_committed.map(|committed| committed.index));
+        commits.waiting() < CHECK_INTERVAL && (commits.latest < CHECK_INTERVAL || is_blocked)
+    }
+
+    fn situation(&self, term: u64, followers_commit: bool) -> Situation {
         let voters = self.hand_over.voters();
-        let committed = self.view.raft.metrics().borrow_watched().local_committed.map(|committed| committed.index);
         Situation {
             voters: voters.len(),
             disk: disk(self.view.is_disk_stalled(), *self.view.free_space.is_low.borrow()),
-            followers_commit: expected.is_some() && committed >= expected,
+            followers_commit,
             followers: voters.into_iter().filter_map(|member| self.follower(member, term)).collect(),
         }
     }
