@@ -31,7 +31,7 @@ pub(crate) struct AppWork {
     runtime: runtime::Id,
     /// The work on the runtime of `App::run`.
     pub(crate) own: TaskTracker,
-    /// The work of callers on other runtimes. It is closed when the server is about to stop.
+    /// The work of callers on runtimes without an `App`. It is closed when the server is about to stop.
     pub(crate) of_workers: TaskTracker,
     /// The work that those callers start from then on.
     pub(crate) late: TaskTracker,
@@ -40,7 +40,7 @@ pub(crate) struct AppWork {
 /// One piece of work that is about to start.
 #[derive(Debug)]
 pub(crate) struct TrackedWork {
-    /// Every `App` waits until these are dropped.
+    /// The `App`s wait until these are dropped.
     pub(crate) tokens: Vec<TaskTrackerToken>,
     pub(crate) placement: Placement,
 }
@@ -77,8 +77,10 @@ impl Apps {
     /// Tracks work that starts on the current runtime.
     pub(crate) fn track(&self) -> TrackedWork {
         let mut work = TrackedWork { tokens: Vec::new(), placement: Placement::Caller };
-        for app in self.running.lock().iter().filter_map(Weak::upgrade) {
-            let is_worker = Handle::try_current().is_ok_and(|current| current.id() != app.runtime);
+        let apps: Vec<_> = self.running.lock().iter().filter_map(Weak::upgrade).collect();
+        let is_own = |app: &Arc<AppWork>| !Handle::try_current().is_ok_and(|current| current.id() != app.runtime);
+        let is_worker = !apps.iter().any(is_own);
+        for app in apps.iter().filter(|app| is_worker || is_own(app)) {
             // Before the check, so that an `App` which closes the tracker in between still waits.
             let mut token = if is_worker { app.of_workers.token() } else { app.own.token() };
             if is_worker && app.of_workers.is_closed() {

@@ -231,6 +231,28 @@ async fn last_of_two_apps_closes_their_client() {
 }
 
 #[tokio::test]
+async fn app_does_not_wait_for_work_on_the_runtime_of_another_app() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let stop = CancellationToken::new();
+    let (start, started) = oneshot::channel();
+    let other = app(&client, &stop).stop_within(PATIENCE * 10);
+    let idle = async |app: Running| {
+        start.send(()).unwrap();
+        app.stopping().await;
+        anyhow::Ok(())
+    };
+    let other = spawn_blocking(move || worker_runtime().block_on(in_time(other.run(idle))).unwrap());
+    started.await.unwrap();
+    let work = async move |_| {
+        stop.cancel();
+        anyhow::Ok(other.await?)
+    };
+
+    app(&client, &CancellationToken::new()).run(async |_| locks(&client).run(1, work).await).await.unwrap();
+}
+
+#[tokio::test]
 async fn app_with_a_closed_client_is_not_live() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
