@@ -5,7 +5,8 @@ use std::fmt::Display;
 use futures_util::FutureExt;
 use quorate::{Client, internal::simulate_fork};
 use quorate_recipes::{
-    App, Cache, CancellationToken, Config, Counter, Discovery, Election, Instance, Locks, Registry, discovery::Status,
+    App, Cache, CancellationToken, Config, Counter, Discovery, Election, Instance, Locks, Mutex, Registry,
+    discovery::Status,
 };
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::PATIENCE;
@@ -32,9 +33,11 @@ async fn calls_fail_instead_of_waiting_for_the_threads_of_the_parent() {
     let cache = Cache::new(&client, "/cached").await.unwrap();
     let locks = Locks::new(&client, "/locks").unwrap();
     let election = Election::builder(&client, "/election").build().unwrap();
+    let guard = Mutex::new(&client, "/mutex").unwrap().lock().await.unwrap();
 
     simulate_fork(&client);
 
+    assert!(!guard.is_held());
     assert_fails(registry.register(instance()));
     assert_fails(registration.set_status(Status::Down));
     assert_fails(registration.drain(PATIENCE));

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use quorate::{
     Client, Declared, LostReason, ReleaseOnDrop, SessionView, TxnOp,
     clock::{BootInstant, Clock},
-    internal::{Deferred, delay_release, hand_over, spawn_deferred},
+    internal::{Deferred, check_process, delay_release, hand_over, spawn_deferred},
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -565,9 +565,10 @@ impl Hold {
     /// Returns the state, or `Lost` if the monitor has yet to notice an expired lease. If the hold is over, this cancels
     /// the token, which must agree with the result. It never publishes a state, because the caller may be borrowing one.
     pub(crate) fn now(&self) -> HoldState {
-        let Inner { session, state, cancellation, .. } = &*self.inner;
+        let Inner { client, session, state, cancellation, .. } = &*self.inner;
         let mut state = *state.borrow();
-        if !state.is_over() && !session.is_live() {
+        // The child of a fork would not notice that its parent has released the hold.
+        if !state.is_over() && (!session.is_live() || check_process(client).is_err()) {
             state = HoldState::Lost(session.lost_reason().unwrap_or(LostReason::LocalDeadline));
         }
         if state.is_over() {
