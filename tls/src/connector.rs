@@ -90,8 +90,7 @@ impl Connector {
     #[doc(hidden)]
     pub fn config(&self) -> Result<ClientConfig, rustls::Error> {
         let mut config = self.make(&self.certificates.current())?;
-        let sessions = Sessions { certificates: self.certificates.clone(), cache: Cached::default() };
-        config.resumption = Resumption::store(Arc::new(sessions));
+        config.resumption = Resumption::store(Arc::new(Sessions::new(self.certificates.clone())));
         Ok(config)
     }
 

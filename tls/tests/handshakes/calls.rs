@@ -12,6 +12,14 @@ use super::*;
 
 /// Returns the kind of the handshake, and the subject that the server sees.
 async fn call(server: &Acceptor, config: &Arc<ClientConfig>) -> (HandshakeKind, String) {
+    call_with(server, config, || ()).await
+}
+
+async fn call_with(
+    server: &Acceptor,
+    config: &Arc<ClientConfig>,
+    before_tickets: impl FnOnce(),
+) -> (HandshakeKind, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let accepting = async {
         let mut stream = server.accept(listener.accept().await.unwrap().0).await.unwrap();
@@ -22,6 +30,7 @@ async fn call(server: &Acceptor, config: &Arc<ClientConfig>) -> (HandshakeKind, 
     let connecting = async {
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut stream = TlsConnector::from(config.clone()).connect("q1".try_into().unwrap(), socket).await.unwrap();
+        before_tickets();
         stream.read_u8().await.unwrap();
         stream.get_ref().1.handshake_kind().unwrap()
     };
@@ -38,8 +47,12 @@ async fn sessions_are_resumed_until_the_files_change() {
     assert_eq!(call(&server, &config).await, (Resumed, "CN=old".into()));
 
     pki.issue("web", &request("new", &[]));
-    assert_eq!(client.refresh(), Change::Replaced);
+    call_with(&server, &config, || assert_eq!(client.refresh(), Change::Replaced)).await;
+    assert_eq!(call(&server, &config).await, (Full, "CN=new".into()));
 
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(60)).await;
+    tokio::time::resume();
     assert_eq!(call(&server, &config).await, (Full, "CN=new".into()));
     assert_eq!(call(&server, &config).await, (Resumed, "CN=new".into()));
 }
