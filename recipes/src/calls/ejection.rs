@@ -22,6 +22,8 @@ use crate::discovery::{
 pub(super) const PROBE_AFTER: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(4);
+/// A probe that takes this long to succeed has waited for a paused process to resume.
+const RESUMED_AFTER: Duration = Duration::from_millis(500);
 
 /// Reports an event of a call to the breaker of its instance.
 pub(super) fn report(view: &ServiceView, pick: &Pick, event: Event) {
@@ -39,7 +41,7 @@ pub(super) fn report(view: &ServiceView, pick: &Pick, event: Event) {
         Some(Transition::PutOnTrial) => {
             view.spawn(probe().if_frozen());
             "calls timed out or stayed unanswered; if they are meant to be slow, set quorate.calls.NAME.healthy-within \
-             (`healthy_within` without the starter)"
+             (`healthy_within` without the starter) and a longer timeout"
         }
         Some(Transition::BeginProbing { delay }) => {
             view.spawn(probe().until_reachable(now, delay));
@@ -81,7 +83,8 @@ impl Probe {
     /// Replaces the trials of a frozen process with probes, which risk no call. A probe cannot show that a deadlocked
     /// handler has recovered, because the server around that handler responds throughout.
     async fn if_frozen(self) {
-        if responds(&self.instance).await {
+        let started = Instant::now();
+        if responds(&self.instance).await && started.elapsed() < RESUMED_AFTER {
             return;
         }
         let now = Instant::now();

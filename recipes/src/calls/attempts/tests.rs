@@ -220,6 +220,24 @@ async fn pending_read_leaves_an_ejected_instance_only_after_its_declared_time() 
 }
 
 #[tokio::test]
+async fn instance_that_resumes_during_its_first_probe_needs_no_trial() {
+    let (calls, port) = calls(1);
+    let listener = port.listen(8).unwrap();
+    for _ in 0..3 {
+        make(&calls, Scripted { outcomes: &[("a", TimedOut)], ..Scripted::default() }, ONCE).await;
+    }
+    let a = calls.balancer.pick().unwrap();
+    let probe = listener.accept().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert!(!a.stats().is_responsive());
+
+    drop(probe);
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+
+    quorate_testkit::wait::eventually("the instance to return", async || a.stats().is_responsive()).await;
+}
+
+#[tokio::test]
 async fn put_is_retried_only_after_a_finished_attempt() {
     for (outcome, tried) in [
         (Lost, "ab"),
