@@ -103,7 +103,9 @@ class Sidecar {
       status = Number(response.statusCode);
     } catch (cause) {
       const code = !request || Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown';
-      throw new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}`, { cause });
+      const isLocal = ['127.0.0.1', '[::1]', 'localhost'].includes(this.#base.hostname);
+      const hint = isLocal && code === 'unreachable' ? '; for development, start a local ensemble with `quorate dev`' : '';
+      throw new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}${hint}`, { cause });
     } finally {
       leaveLane();
       cancel();

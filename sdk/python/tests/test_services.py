@@ -38,6 +38,7 @@ def test_failed_start_raises(client: Client) -> None:
     with pytest.raises(QuorateError) as error:
         settings.start()
     assert error.value.code == "unreachable"
+    assert "`quorate dev`" in str(error.value)
     with pytest.raises(RuntimeError, match="before it is started"):
         settings.get("a")
 

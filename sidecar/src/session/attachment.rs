@@ -202,6 +202,10 @@ impl Attachment {
         (self.transport.clone(), self.principal.clone())
     }
 
+    pub(crate) fn has_valid_credentials(&self) -> bool {
+        self.sessions.authenticator.is_valid(&self.principal)
+    }
+
     /// Whether this is a local, read-only session.
     pub(crate) fn is_read_only(&self) -> bool {
         self.is_local

@@ -63,7 +63,10 @@ class Sidecar:
             status, content = await connection.exchange(request, until - now())
         except Exception as error:
             code = "outcome_unknown" if connection else "unreachable"
-            raise QuorateError(f"no response to {route} from {self._url}: {str(error) or type(error).__name__}", code) from error
+            is_local = urllib.parse.urlsplit(self._url).hostname in ("127.0.0.1", "::1", "localhost")
+            is_absent = is_local and isinstance(error, ConnectionRefusedError)
+            hint = "; for development, start a local ensemble with `quorate dev`" if is_absent else ""
+            raise QuorateError(f"no response to {route} from {self._url}: {str(error) or type(error).__name__}{hint}", code) from error
         finally:
             if connection:
                 pool.put(connection)

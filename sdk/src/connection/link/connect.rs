@@ -230,7 +230,7 @@ impl Link {
             }
             self.attach(target.clone(), connection, false).await
         };
-        let failure = match self.supervise(respond_within(self.attach_timeout(seed), attempt)).await? {
+        let mut failure = match self.supervise(respond_within(self.attach_timeout(seed), attempt)).await? {
             Ok(accepted) => {
                 self.lost_session = None;
                 return self.attached(accepted).map(Some);
@@ -245,6 +245,13 @@ impl Link {
         }
         if matches!(failure, Failure::NoSession(_)) && (self.attached.is_some() || self.inherited.is_some()) {
             return Err(StreamEnd::Lost(LostReason::SessionExpired));
+        }
+        let is_first_local = self.ensemble_id == 0 && address.is_local() && *address != Address::Connector;
+        if let Failure::Unreachable(message) = &mut failure
+            && is_first_local
+            && !is_there
+        {
+            message.push_str("; for development, start a local ensemble with `quorate dev`");
         }
         self.failed(&address.to_string(), failure);
         Ok(None)

@@ -1,6 +1,11 @@
 //! `quorate dev`: runs a development ensemble in this process.
 
 use std::{
+    fs::{self, Permissions},
+    os::unix::{
+        fs::PermissionsExt,
+        net::{SocketAddr, UnixStream},
+    },
     path::{Path, PathBuf},
     process::ExitCode,
     time::Instant,
@@ -8,6 +13,7 @@ use std::{
 
 use clap::{Args, value_parser};
 use futures_util::future;
+use quorate_reports::shell_word;
 use quorate_sidecar::{
     Address, BindError, Feed, Running, ServerError, Settings, Tls,
     internal::{AvailableMemory, MemoryLimit, backup, limits},
@@ -36,6 +42,7 @@ const HTTP_OFFSET: u16 = 500;
 const DNS_OFFSET: u16 = 600;
 /// The highest offset: the ZooKeeper port of the last member.
 const BLOCK: u16 = 300 + limits::VOTERS_MAX as u16;
+const SOCKET_NAME: &str = "client.sock";
 
 /// Start a local development ensemble; it listens on loopback only, and keeps no data without --data-dir
 #[derive(Args, Debug)]
@@ -54,8 +61,8 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "PORT", default_value_t = 7100, value_parser = value_parser!(u16).range(1..=i64::from(u16::MAX - BLOCK)))]
     port_base: u16,
 
-    /// Unix socket of member 1, whose clients have crash detection [default: in the temporary directory, or none with
-    /// --data-dir or --tls]
+    /// Unix socket of member 1, whose clients have crash detection [default: in a private temporary directory, or none
+    /// with --tls]
     #[arg(long, value_name = "PATH", conflicts_with = "tls")]
     client_socket: Option<PathBuf>,
 
@@ -119,7 +126,12 @@ impl Dev {
         let tls = pki.as_ref().map(Pki::of_members).unwrap_or_default();
         let mut configs: Vec<_> =
             (1..=self.members + self.observers).map(|number| self.settings(number, root, &tls, memory_limit)).collect();
-        configs[0].listeners.client_socket = self.socket(temporary.as_ref());
+        let socket_dir = if self.tls || self.client_socket.is_some() { None } else { self.socket_dir() };
+        configs[0].listeners.client_socket = self.client_socket.clone();
+        if let Some(dir) = &socket_dir {
+            configs[0].listeners.client_socket = Some(dir.path().join(SOCKET_NAME));
+            configs[0].listeners.client_socket_mode = 0o600;
+        }
         if !configs.iter().any(|config| config.storage.data_dir.exists()) {
             backup::create(&configs[0]).await.map_err(|error| Failure::new(Exit::Refused, error))?;
         }
@@ -167,11 +179,19 @@ impl Dev {
         demo::run(url(self.scheme(), settings.listeners.client_addr.as_ref()), tls).await
     }
 
-    /// The default must not prevent a start, so it avoids --data-dir, whose file system may not support sockets.
-    fn socket(&self, temporary: Option<&TempDir>) -> Option<PathBuf> {
-        let default = temporary.filter(|_| !self.tls).map(|dir| dir.path().join("client.sock"));
-        let default = default.filter(|path| std::os::unix::net::SocketAddr::from_pathname(path).is_ok());
-        self.client_socket.clone().or(default)
+    /// A directory for the default socket that only this user can enter. The default must not prevent a start, so it
+    /// avoids --data-dir, whose file system may not support sockets.
+    fn socket_dir(&self) -> Option<TempDir> {
+        // The name stays the same, so that clients find the ensemble again after a restart.
+        let name = format!("quorate-dev-{}-{}", rustix::process::getuid().as_raw(), self.port_base);
+        let previous = std::env::temp_dir().join(&name);
+        if UnixStream::connect(previous.join(SOCKET_NAME)).is_err() {
+            // A killed process leaves it behind. If it cannot be removed, creating it fails below.
+            _ = fs::remove_dir_all(previous);
+        }
+        let private = Permissions::from_mode(0o700);
+        let dir = tempfile::Builder::new().prefix(&name).rand_bytes(0).permissions(private).tempdir().ok()?;
+        SocketAddr::from_pathname(dir.path().join(SOCKET_NAME)).is_ok().then_some(dir)
     }
 
     fn scheme(&self) -> &'static str {
@@ -316,17 +336,21 @@ async fn print_when_ready(
     future::join_all(members.iter().map(|(_, member)| member.ready())).await;
     output::line(&format!("ready in {} ms", began.elapsed().as_millis()))?;
     let endpoints: Vec<_> = configs.iter().map(|config| url(scheme, config.listeners.client_addr.as_ref())).collect();
-    output::message(format_args!("\n  export QUORATE_ENDPOINT={}", endpoints.join(",")));
+    let tcp = endpoints.join(",");
+    // Another terminal may be in another directory.
+    let socket = configs[0].listeners.client_socket.as_ref().and_then(|path| std::path::absolute(path).ok());
+    let socket = socket.map(|path| quorate::internal::socket_endpoint(&path));
+    // Only Linux has crash detection.
+    let suggested = socket.as_ref().filter(|_| cfg!(target_os = "linux")).unwrap_or(&tcp);
+    output::message(format_args!("\n  export QUORATE_ENDPOINT={}", shell_word(suggested)));
     if let Some(pki) = pki {
         pki.exports().iter().for_each(output::message);
     }
     output::message("  quorate status  |  quorate tree /  |  quorate lock build -- make\n");
-    if let Some(path) = &configs[0].listeners.client_socket {
-        output::message(format_args!(
-            "  Socket:   {} (with crash detection)",
-            quorate::internal::socket_endpoint(path)
-        ));
+    if let Some(socket) = socket {
+        output::message(format_args!("  Socket:   {socket} (with crash detection)"));
     }
+    output::message(format_args!("  TCP:      {tcp}"));
     for (name, address) in members[0].1.gateway_listeners() {
         if name == "http" {
             output::message(format_args!("  Console:  {scheme}://{address}/"));

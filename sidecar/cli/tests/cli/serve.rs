@@ -429,7 +429,7 @@ fn dev_prints_its_table_then_that_it_is_ready_and_leaves_nothing_behind() {
         ["CLIENT", "(gRPC)", "PEER", "ADMIN", "(HTTP)", "ZOOKEEPER"]
     );
     assert!(ready.ends_with(" ms"), "{ready}");
-    let endpoints = dev.err("  export QUORATE_ENDPOINT=");
+    let endpoints = dev.err("  TCP:      ");
     assert_eq!(endpoints.split(',').count(), 3);
     let http = dev.err("  HTTP API: http://");
     assert_eq!(http_get(http.trim_end_matches("/api/v1/services"), "/api/v1/services").unwrap().0, 200);
@@ -445,6 +445,26 @@ fn dev_prints_its_table_then_that_it_is_ready_and_leaves_nothing_behind() {
     assert_eq!(said.code, Some(0), "{said:?}");
     assert!(!said.err.contains("failed to transfer leadership"), "{said:?}");
     assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0, "temporary data is gone");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn dev_suggests_a_private_socket_that_keeps_its_path_after_a_crash() {
+    use std::os::unix::fs::MetadataExt;
+    let temporary = tempfile::tempdir().unwrap();
+    let base = free_block();
+
+    let [first, second] = [&["--members=1"][..], &["--members=1", "--data-dir=data"]].map(|flags| {
+        let mut dev = start(dev(temporary.path(), base).args(flags).current_dir(temporary.path()));
+        let endpoint = dev.err("  export QUORATE_ENDPOINT=");
+        let socket = Path::new(endpoint.strip_prefix("unix:").unwrap());
+        assert!(socket.ancestors().take(2).all(|path| path.metadata().unwrap().mode().is_multiple_of(0o100)));
+        assert_eq!(run(&mut quorate(["ls", "/", "--endpoint", &endpoint])).code, Some(0));
+        dev.kill();
+        endpoint
+    });
+
+    assert_eq!(first, second);
 }
 
 #[test]

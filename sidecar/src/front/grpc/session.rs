@@ -250,15 +250,6 @@ enum End {
 }
 
 impl End {
-    fn shutting_down() -> Self {
-        Self::Goodbye(
-            Reason::GoElsewhere,
-            "this member is shutting down, or the client's certificate or token has expired or was revoked; \
-             attach to another member, with a valid credential"
-                .into(),
-        )
-    }
-
     fn reason(&self) -> DetachReason {
         match self {
             Self::Client => DetachReason::ClientGone,
@@ -332,7 +323,12 @@ impl SessionStream {
                     while let Some(output) = self.attachment.next().now_or_never() {
                         self.give(output).await?;
                     }
-                    return Err(End::shutting_down());
+                    let message = if self.attachment.has_valid_credentials() {
+                        "this member is shutting down; attach to another member"
+                    } else {
+                        "the client's certificate or token has expired or was revoked; attach with a valid one"
+                    };
+                    return Err(End::Goodbye(Reason::GoElsewhere, message.into()));
                 }
                 output = self.attachment.next() => self.give(output).await?,
                 frame = self.inbound.next(), if room => match frame {
