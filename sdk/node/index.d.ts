@@ -155,7 +155,9 @@ export interface Registration {
 export interface View {
   /** Whether the latest request failed, or was answered by a sidecar without a quorum. */
   readonly stale: boolean;
-  /** Calls `listener` after each change, and reports its errors as warnings. Returns a function that removes it. */
+  /** Calls `listener` for the current state and after each change, and reports its errors as warnings. Returns a function that removes it. */
+  watch(listener: () => void): () => void;
+  /** Like `watch`, but not for the current state. It therefore misses a change since an earlier read. */
   onChange(listener: () => void): () => void;
   /** Stops the updates. */
   close(): void;

@@ -300,8 +300,17 @@ impl ConfigBuilder {
             let reporter = Reporter::new(&client, &self.contexts, subscribers.clone(), state.clone(), usage);
             client.spawn_keeper(reporter.run(stop.clone()));
         }
-        let updater =
-            Updater { client, mirror, merger, subscribers: subscribers.clone(), requested, refreshes, declared };
+        let updater = Updater {
+            client,
+            mirror,
+            merger,
+            subscribers: subscribers.clone(),
+            requested,
+            refreshes,
+            declared,
+            is_viewer: self.is_viewer,
+            unlogged: [].into(),
+        };
         owner.spawn_keeper(updater.run(publish, stop.clone()));
         let remote = Remote { client: owner, requests, refreshed, _stop: stop.drop_guard() };
         let inner = Inner { remote: Some(remote), contexts: self.contexts, state, subscribers };

@@ -129,7 +129,27 @@ impl Config {
         self.client().map_or(Freshness::Fresh, |client| Freshness::of(client, state.settled_epoch, state.stale_since))
     }
 
-    /// Returns a stream of future changes. A slow consumer receives the difference to the latest state. The stream
+    /// Returns a stream of the current settings, and then of the settings after each change. A slow consumer skips to the
+    /// latest. The stream finishes when the client is closed.
+    ///
+    /// ```
+    /// # async fn example(config: quorate_recipes::Config) {
+    /// use futures_util::StreamExt;
+    ///
+    /// let mut snapshots = config.watch();
+    /// while let Some(snapshot) = snapshots.next().await {
+    ///     println!("the greeting is {:?}", snapshot.text("greeting"));
+    /// }
+    /// # }
+    /// ```
+    pub fn watch(&self) -> impl Stream<Item = Arc<ConfigSnapshot>> + Send + Unpin + use<> {
+        let config = self.clone();
+        // In this order, a concurrent change can be repeated, but not missed.
+        let changes = self.changes().map(move |_| config.snapshot());
+        stream::iter([self.snapshot()]).chain(changes)
+    }
+
+    /// Returns a stream of the changes after this call. A slow consumer receives the difference to the latest state. The stream
     /// finishes when the client is closed.
     pub fn changes(&self) -> impl Stream<Item = ConfigChange> + Send + Unpin + use<> {
         struct Changes {

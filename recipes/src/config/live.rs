@@ -359,8 +359,15 @@ impl<T: Send + Sync + 'static> Live<T> {
         Box::pin(events.fuse())
     }
 
-    /// Returns a stream of new valid values. A slow consumer receives only the latest. The stream finishes when the
-    /// client is closed.
+    /// Returns a stream of the current value, and then of each new valid one. A slow consumer skips to the latest. The
+    /// stream finishes when the client is closed. See the [module documentation](super) for an example.
+    pub fn watch(&self) -> impl Stream<Item = Arc<T>> + Send + Unpin + use<T> {
+        // In this order, a concurrent change can be repeated, but not missed.
+        let changes = self.changes();
+        stream::iter([self.load()]).chain(changes)
+    }
+
+    /// Like [`Live::watch`], but without the current value. It therefore misses a change since an earlier [`Live::load`].
     pub fn changes(&self) -> impl Stream<Item = Arc<T>> + Send + Unpin + use<T> {
         self.events().filter_map(|event| {
             std::future::ready(match event {

@@ -31,15 +31,16 @@
 //! assert_eq!(max, 10);
 //!
 //! let pool = config.live::<Pool>("db.pool").validate(|pool| pool.max_size > 0).await?;
-//! let mut changes = pool.changes();
+//! let mut values = pool.watch();
+//! assert_eq!(values.next().await.expect("it starts with the current value").max_size, 10);
 //! config.edit().set("db.pool.max-size", 20).set("db.pool.idle", 5).commit().await?;
-//! let changed = changes.next().await.expect("the client is open");
+//! let changed = values.next().await.expect("the client is open");
 //! assert_eq!((changed.max_size, changed.idle), (20, Some(5)));
 //!
 //! // An invalid value is rejected, and the last valid one is kept.
 //! config.edit().set("db.pool.max-size", 0).commit().await?;
 //! assert_eq!(pool.load().max_size, 20);
-//! # drop((changes, pool, config));
+//! # drop((values, pool, config));
 //! # ensemble.shutdown().await;
 //! # Ok(()) }
 //! ```
@@ -72,6 +73,7 @@ pub mod files;
 mod handle;
 mod history_error;
 mod key;
+mod key_state;
 mod layers;
 mod live;
 mod merger;
@@ -103,10 +105,10 @@ pub use env::Env;
 pub use error::{BindError, ConfigError};
 pub use handle::Config;
 pub use history_error::{HistoryError, HistoryWarning};
+#[doc(hidden)]
+pub use key_state::{Effect, KeyState, KeyStates, KeySummary};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
-pub use report::{
-    Effect, Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes,
-};
+pub use report::{Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 
 pub use crate::mirror::Freshness;

@@ -39,7 +39,7 @@ pub struct ReplicaReport {
     pub revision: u64,
     /// The live values that have rejected their settings and kept an earlier value.
     pub rejected: Vec<Rejection>,
-    /// The changed keys that the replica does not bind. Replicas before version 0.4.0 do not report them.
+    /// The keys that the replica does not bind. Replicas before version 0.4.0 do not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unbound: Option<UnboundKeys>,
     /// How the report compares with the current settings.
@@ -58,61 +58,6 @@ impl ReplicaReport {
             path.insert_str(0, namespace);
         }
     }
-
-    /// Whether the replica binds a key that the edit with this revision has set. Returns `None` if it has not reported
-    /// that. A key whose effective value the edit did not change counts as bound.
-    #[doc(hidden)]
-    pub fn binds(&self, key: &str, revision: u64) -> Option<bool> {
-        let unbound = self.unbound.as_ref()?;
-        let key = Key::parse(key);
-        if unbound.keys.iter().any(|listed| Key::parse(listed) == key) {
-            return Some(false);
-        }
-        (unbound.since < revision && revision <= self.revision).then_some(true)
-    }
-
-    /// What the value of a key in one of the `edited` contexts does in this replica, once it has applied the edit with
-    /// this revision. Returns `None` if it has not reported that.
-    #[doc(hidden)]
-    pub fn effect(&self, key: &str, edited: &[String], revision: u64) -> Option<Effect> {
-        let UnboundKeys { unread, overridden, overriding, truncated, .. } = self.unbound.as_ref()?;
-        let scope = Key::parse(key).scope();
-        let is_same = |listed: &String| Key::parse(listed).scope() == scope;
-        let is_above_edit = |path: &String| {
-            let mut above = self.contexts.iter().take_while(|context| !edited.contains(context));
-            above.any(|context| path.starts_with(&join(context, "")))
-        };
-        if overridden.iter().any(is_same) {
-            Some(Effect::Overridden)
-        } else if overriding.iter().any(|(listed, path)| is_above_edit(path) && is_same(listed)) {
-            Some(Effect::Shadowed)
-        } else if unread.iter().any(is_same) {
-            Some(Effect::NeedsRestart)
-        } else if *truncated >= Some(revision) {
-            Some(Effect::Unknown)
-        } else {
-            self.binds(key, revision).map(|binds| if binds { Effect::InUse } else { Effect::Unused })
-        }
-    }
-}
-
-/// What a stored value does in a replica. A later variant needs more attention.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Effect {
-    /// The replica does not bind the key.
-    Unused,
-    /// It has read the value.
-    InUse,
-    /// Another context hides the value.
-    Shadowed,
-    /// Its report is too small for all of its keys.
-    Unknown,
-    /// It has read only an earlier value.
-    NeedsRestart,
-    /// A local source hides the value.
-    Overridden,
 }
 
 /// The keys whose stored values have no effect in a replica. It reads a key with `live`, `bind`, `get` or `text`,
@@ -122,8 +67,14 @@ pub enum Effect {
 pub struct UnboundKeys {
     /// `keys` and `overriding` are complete for the keys that have changed after this revision.
     pub since: u64,
-    /// The changed keys that it has never read, starting with the most recently changed.
+    /// The keys that it has never read, starting with those of the latest edit.
     pub keys: Vec<String>,
+    /// `keys` is also complete for this many of the replica's first contexts. It is zero for replicas before version 0.8.0.
+    #[serde(default)]
+    pub complete: usize,
+    /// For those of the first `keys` that look misspelled, the nearest key that it does read.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nearest: BTreeMap<String, String>,
     /// The changed keys that it has read only before the change. Replicas before version 0.5.0 do not report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
@@ -131,7 +82,7 @@ pub struct UnboundKeys {
     /// report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overridden: Vec<String>,
-    /// The changed keys that several of its contexts set, each with the path of the node that has precedence. Replicas before
+    /// The keys that several of its contexts set, each with the path of the node that has precedence. Replicas before
     /// version 0.5.0 do not report them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overriding: BTreeMap<String, String>,

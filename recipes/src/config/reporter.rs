@@ -125,7 +125,7 @@ impl Reporter {
             "pid": std::process::id(),
             "revision": revision,
             "rejected": rejected,
-            "unbound": self.unbound.report(),
+            "unbound": self.unbound.report(&contexts),
         });
         report.to_string()
     }

@@ -5,22 +5,25 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use super::{ConfigSnapshot, Origin, key::Key, report::UnboundKeys, snapshot::Text};
+use super::{ConfigSnapshot, Origin, key::Key, nodes::Context, report::UnboundKeys, snapshot::Text};
+use crate::paths::join;
 
 /// The total size of the unbound keys in a report, and separately of those that another context overrides. Both are
 /// often intended, and can be many.
 const UNBOUND_BYTES_MAX: usize = 2048;
 /// The total size of the other keys in a report.
 const INEFFECTIVE_BYTES_MAX: usize = 32 * 1024;
+/// The number of unbound keys for which a report names the nearest key.
+const SUGGESTIONS_MAX: usize = 16;
 
-/// Follows the keys that have changed since the replica started, and that it has not read since.
+/// Follows the keys that the replica has not read since they changed, or since it started.
 pub(super) struct UnboundTracker {
     snapshot: Arc<ConfigSnapshot>,
     keys: BTreeMap<Key, Change>,
-    /// Unbound and overriding keys that changed up to this revision may be missing.
+    /// Unbound keys that changed up to this revision may have been forgotten.
     since: u64,
-    /// The revision at which the replica started.
-    first: u64,
+    /// The number of leading contexts of which none has been forgotten.
+    complete: usize,
 }
 
 struct Change {
@@ -34,7 +37,11 @@ struct Change {
 
 impl UnboundTracker {
     pub(super) fn new(snapshot: Arc<ConfigSnapshot>) -> Self {
-        Self { since: snapshot.revision(), first: snapshot.revision(), snapshot, keys: BTreeMap::new() }
+        let revision = snapshot.revision();
+        let stored = snapshot.entries.iter().filter(|(_, entry)| entry.origin.if_local().is_none());
+        let keys = stored
+            .map(|(key, entry)| (Key::clone(key), Change { revision, after: 0, in_use: Some(entry.value.clone()) }));
+        Self { since: 0, complete: usize::MAX, keys: keys.collect(), snapshot }
     }
 
     /// Takes in a snapshot that all live values have processed.
@@ -53,9 +60,9 @@ impl UnboundTracker {
         self.snapshot = snapshot;
     }
 
-    /// Returns the keys that have no effect and fit into a report, the most recently changed first. Forgets those that
-    /// have an effect, and the unbound ones that do not fit.
-    pub(super) fn report(&mut self) -> Option<UnboundKeys> {
+    /// Returns the keys that have no effect and fit into a report, those of the latest edit first. Forgets those that
+    /// have an effect, and the unbound ones that are far from fitting.
+    pub(super) fn report(&mut self, contexts: &[Context]) -> Option<UnboundKeys> {
         let snapshot = &*self.snapshot;
         let mut changes: Vec<_> = std::mem::take(&mut self.keys).into_iter().collect();
         let usage = snapshot.usage.as_deref().filter(|usage| usage.is_complete())?;
@@ -69,8 +76,15 @@ impl UnboundTracker {
                 *latest = read.max(*latest);
             }
         }
-        changes.sort_by_key(|(_, change)| Reverse(change.revision));
-        let mut report = UnboundKeys::default();
+        let rank = |key: &Key| {
+            let Origin::Node { path } = &snapshot.at(key)?.origin else { return None };
+            contexts.iter().position(|context| path.starts_with(&join(&context.path, "")))
+        };
+        // After the latest edit, the shared context comes last, because it usually has keys for other applications.
+        changes.sort_by_cached_key(|(key, change)| {
+            (change.revision != snapshot.revision(), rank(key), Reverse(change.revision))
+        });
+        let mut report = UnboundKeys { complete: self.complete.min(contexts.len()), ..UnboundKeys::default() };
         let mut unbound_bytes = 0;
         let mut bytes = 0;
         let mut truncated = None;
@@ -88,11 +102,18 @@ impl UnboundTracker {
             match indirect.chain(usage.last_read(&key)).max() {
                 None if entry.is_some_and(|entry| entry.origin.if_local().is_none()) => {
                     unbound_bytes += size(&written);
-                    if unbound_bytes > UNBOUND_BYTES_MAX {
+                    if unbound_bytes <= UNBOUND_BYTES_MAX {
+                        report.keys.push(written);
+                    } else {
+                        report.since = report.since.max(change.revision);
+                        report.complete = report.complete.min(rank(&key).unwrap_or(0));
+                    }
+                    // The others may fit later, because a replica that is starting has yet to bind most keys.
+                    if unbound_bytes > INEFFECTIVE_BYTES_MAX {
                         self.since = self.since.max(change.revision);
+                        self.complete = self.complete.min(rank(&key).unwrap_or(0));
                         continue;
                     }
-                    report.keys.push(written);
                 }
                 Some(read) if read <= change.after && entry.map(|entry| &entry.value) != change.in_use.as_ref() => {
                     report.unread.extend(fits(size(&written), change.revision).then_some(written));
@@ -108,11 +129,10 @@ impl UnboundTracker {
         for (revision, entry) in overrides {
             let key = &entry.written;
             match &entry.origin {
-                Origin::Node { .. } if revision == self.first => {}
                 Origin::Node { path } => {
                     overriding_bytes += size(key) + size(path);
                     if overriding_bytes > UNBOUND_BYTES_MAX {
-                        self.since = self.since.max(revision);
+                        report.since = report.since.max(revision);
                     } else {
                         report.overriding.insert(key.clone(), path.clone());
                     }
@@ -120,7 +140,8 @@ impl UnboundTracker {
                 _ => report.overridden.extend(fits(size(key), revision).then(|| key.clone())),
             }
         }
-        Some(UnboundKeys { since: self.since, truncated, ..report })
+        let nearest = usage.nearest(&report.keys[..report.keys.len().min(SUGGESTIONS_MAX)]);
+        Some(UnboundKeys { since: self.since.max(report.since), nearest, truncated, ..report })
     }
 }
 
@@ -141,7 +162,7 @@ mod tests {
         bind(&snapshot);
         let mut tracker = UnboundTracker::new(Arc::default());
         tracker.advance(snapshot.into());
-        tracker.report()
+        tracker.report(&[])
     }
 
     #[test]

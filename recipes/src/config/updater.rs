@@ -1,14 +1,21 @@
 //! The background task that turns changed nodes into snapshots and notifies live values.
 
-use std::sync::{Arc, Weak};
+use std::{
+    collections::BTreeSet,
+    mem::take,
+    sync::{Arc, Weak},
+};
 
 use parking_lot::Mutex;
 use quorate::{Client, Declared};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{ConfigError, ConfigSnapshot, merger::Merger, nodes::Context, report::Rejection};
+use super::{ConfigChange, ConfigError, ConfigSnapshot, merger::Merger, nodes::Context, report::Rejection};
 use crate::mirror::{Mirror, Step, run_blocking};
+
+/// The number of keys that the log names for one change.
+const LOGGED_KEYS_MAX: usize = 20;
 
 /// Receives each new snapshot.
 pub(super) trait Subscriber: Send + Sync {
@@ -77,6 +84,10 @@ pub(super) struct Updater {
     pub(super) refreshes: watch::Sender<Refreshed>,
     /// The entry in the client's list of recipes, with the revision in use.
     pub(super) declared: Declared,
+    /// A viewer does not use the settings, so it logs no changes.
+    pub(super) is_viewer: bool,
+    /// The changed keys of rejected values, which take effect when those are corrected.
+    pub(super) unlogged: BTreeSet<String>,
 }
 
 impl State {
@@ -129,9 +140,25 @@ impl Updater {
     fn publish(&mut self, publish: &watch::Sender<State>) {
         let state = State::next(&mut self.mirror, &mut self.merger);
         let snapshot = state.snapshot.clone();
-        publish.send_replace(state);
+        let before = publish.send_replace(state).snapshot;
         self.declared.set_detail(format!("revision {}", snapshot.revision()));
         self.subscribers.current().iter().for_each(|subscriber| subscriber.update(&snapshot));
+        if !self.is_viewer {
+            self.log_accepted(snapshot.since(&before));
+        }
         self.subscribers.revision.send_replace(snapshot.revision());
+    }
+
+    fn log_accepted(&mut self, ConfigChange { added, changed, removed, revision }: ConfigChange) {
+        let rejections: Vec<_> = self.subscribers.current().iter().filter_map(|live| live.rejection()).collect();
+        self.unlogged.extend([changed, added, removed].concat());
+        let is_rejected = |key: &String| rejections.iter().any(|rejection| rejection.covers(key));
+        let (rejected, mut keys): (Vec<_>, Vec<_>) = take(&mut self.unlogged).into_iter().partition(is_rejected);
+        self.unlogged.extend(rejected);
+        let count = keys.len();
+        keys.truncate(LOGGED_KEYS_MAX);
+        if count > 0 {
+            tracing::info!(?keys, count, revision, "settings changed");
+        }
     }
 }

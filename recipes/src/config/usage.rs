@@ -4,19 +4,28 @@
 //! is therefore reported as unbound only if that is certain for the bindings so far.
 
 use std::{
+    cell::LazyCell,
     collections::BTreeMap,
     sync::{PoisonError, RwLock},
 };
 
+use strsim::osa_distance;
 use tokio::sync::Notify;
 
-use super::key::{Key, Part};
+use super::key::{Key, Part, append};
 
 /// An application that binds more prefixes, such as one for each user, reports no unbound keys.
 pub(super) const PREFIXES_MAX: usize = 4096;
 
-/// The structs and single values of a bound type by their keys, each with the keys below it that it reads.
-pub(super) type Shape = BTreeMap<Key, Vec<Key>>;
+/// The structs and single values of a bound type by their keys, each with what it reads below that key.
+pub(super) type Shape = BTreeMap<Key, Reads>;
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Reads {
+    pub(super) keys: Vec<Key>,
+    /// The names of a struct's fields.
+    pub(super) fields: &'static [&'static str],
+}
 
 /// The bindings of one `Config`, which all of its snapshots share.
 #[derive(Debug, Default)]
@@ -26,20 +35,23 @@ pub(super) struct Usage {
     pub(super) changed: Notify,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 struct Binding {
+    /// The prefix as the application spells it.
+    written: String,
     shape: Shape,
     /// The sequence number of the snapshot that it has read.
     sequence: u64,
 }
 
 impl Usage {
-    pub(super) fn record(&self, prefix: &str, type_name: &'static str, shape: Shape, sequence: u64) {
-        let binding = Binding { shape, sequence };
-        let prefix = with_indexes(&Key::parse(prefix));
+    pub(super) fn record(&self, written: &str, type_name: &'static str, shape: Shape, sequence: u64) {
+        let prefix = with_indexes(&Key::parse(written));
+        let is_current =
+            |known: &Binding| known.sequence > sequence || known.sequence == sequence && known.shape == shape;
         let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
         let known = bindings.get(&prefix).and_then(|types| types.get(type_name));
-        if bindings.len() > PREFIXES_MAX || known.is_some_and(|known| *known == binding || known.sequence > sequence) {
+        if bindings.len() > PREFIXES_MAX || known.is_some_and(is_current) {
             return;
         }
         drop(bindings);
@@ -48,7 +60,7 @@ impl Usage {
             .unwrap_or_else(PoisonError::into_inner)
             .entry(prefix)
             .or_default()
-            .insert(type_name, binding);
+            .insert(type_name, Binding { written: written.to_owned(), shape, sequence });
         self.changed.notify_one();
     }
 
@@ -60,12 +72,43 @@ impl Usage {
     pub(super) fn last_read(&self, key: &Key) -> Option<u64> {
         let reads = |Binding { shape, .. }: &&Binding| {
             let mut enclosing = key.prefixes().take(key.parts.len()).filter_map(|above| shape.get(&above));
-            enclosing.all(|fields| fields.iter().any(|field| key.starts_with(field)))
+            enclosing.all(|reads| reads.keys.iter().any(|field| key.starts_with(field)))
         };
         let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
         let key = with_indexes(key);
         let covering = key.prefixes().filter_map(|prefix| bindings.get(&prefix)).flat_map(BTreeMap::values);
         covering.filter(reads).map(|binding| binding.sequence).max()
+    }
+
+    /// Finds the nearest bound key for each of `keys` that differs from one in at most a quarter of its characters.
+    pub(super) fn nearest(&self, keys: &[String]) -> BTreeMap<String, String> {
+        let bound = LazyCell::new(|| self.bound_keys());
+        let nearest = |key: &String| {
+            let letters = Key::parse(key).to_string();
+            let distance_max = letters.len().div_ceil(4);
+            let similar = bound.iter().filter(|(other, _)| other.len().abs_diff(letters.len()) <= distance_max);
+            let (distance, written) = similar.map(|(other, written)| (osa_distance(other, &letters), written)).min()?;
+            (1..=distance_max).contains(&distance).then(|| (key.clone(), written.clone()))
+        };
+        keys.iter().filter_map(nearest).collect()
+    }
+
+    /// The prefixes and the fields below them, normalized and as written.
+    fn bound_keys(&self) -> BTreeMap<String, String> {
+        let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = bindings.iter().flat_map(|(prefix, types)| types.values().flat_map(|binding| binding.keys(prefix)));
+        keys.take(PREFIXES_MAX).map(|written| (Key::parse(&written).to_string(), written)).collect()
+    }
+}
+
+impl Binding {
+    fn keys(&self, prefix: &Key) -> impl Iterator<Item = String> {
+        let fields = self.shape.iter().flat_map(|(key, reads)| {
+            let below = key.parts.iter().skip(prefix.parts.len());
+            let parent = below.fold(self.written.clone(), |parent, part| append(&parent, &part.to_string()));
+            reads.fields.iter().map(move |field| append(&parent, &field.replace('_', "-")))
+        });
+        fields.chain([self.written.clone()])
     }
 }
 

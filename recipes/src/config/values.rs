@@ -1,5 +1,23 @@
 //! Parses single values in the formats that Spring Boot accepts.
 
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+
+/// The number of durations without a unit that a process logs and remembers.
+const UNITLESS_MAX: usize = 256;
+
+/// Warns of a duration that is only a number. It does so once, because a program may read a key for each request.
+pub(super) fn warn_if_unitless(key: &str, text: &str) {
+    static LOGGED: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+    let Ok(number @ 1..) = text.trim().parse() else { return };
+    let mut logged = LOGGED.lock();
+    if tracing::enabled!(tracing::Level::WARN) && logged.len() < UNITLESS_MAX && logged.insert((key.into(), number)) {
+        drop(logged);
+        tracing::warn!(key, "duration has no unit, so it counts as milliseconds; add a unit, such as ms or s");
+    }
+}
+
 /// Rewrites an integer in decimal: removes whitespace and converts `0xFF` and `#FF`. With `allow_size`, also converts a
 /// data size such as `10MB` to bytes. Other text is left for the integer parser to reject.
 pub(super) fn decimal(text: &str, allow_size: bool) -> String {

@@ -204,6 +204,26 @@ async fn set_rejects_keys_that_would_have_no_effect() -> Result<()> {
 }
 
 #[tokio::test]
+async fn set_accepts_a_misspelled_key() -> Result<()> {
+    let wiring =
+        async |boot: Boot| -> Result<_> { Ok(boot.service(boot.config().live::<Option<u32>>("shop.limit").await?)) };
+    let service = TestService::builder().set("spring.application.name", "shop").start(wiring).await?;
+    service.set("shop.limit", 4).await?;
+    Ok(service.set("shop.limti", 4).await?)
+}
+
+#[tokio::test]
+async fn set_warns_of_a_misspelled_key() -> Result<()> {
+    let arguments = ["--exact", "testing::set_accepts_a_misspelled_key", "--nocapture"];
+
+    let printed = String::from_utf8(Command::new(std::env::current_exe()?).args(arguments).output().await?.stderr)?;
+
+    assert!(printed.contains("shop.limti: 1 unused; did you mean shop.limit?"), "{printed}");
+    assert_eq!(printed.matches("not every replica").count(), 1, "{printed}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn other_formats_next_to_the_file_are_read() -> Result<()> {
     for other in ["application-prod.yaml", "application-prod.properties", "application.properties"] {
         let directory = tempfile::tempdir()?;

@@ -72,6 +72,18 @@ class View {
     return () => void this.#listeners.delete(listener);
   }
 
+  /** @param {() => void} listener */
+  watch(listener) {
+    this.#notify(listener);
+    return this.onChange(listener);
+  }
+
+  /** @param {() => void} listener */
+  #notify(listener) {
+    // A listener that rejects a mistyped setting must not stop every replica.
+    callLater(listener, (error) => this.#sidecar.warn('listener', `a listener of ${this.name} failed: ${messageOf(error)}`));
+  }
+
   close() {
     this.#stop.abort();
     this.#listeners.clear();
@@ -105,9 +117,7 @@ class View {
         items = items.concat(page[field]);
       }
       const state = parse(items);
-      // A listener that rejects a mistyped setting must not stop every replica.
-      const report = (/** @type {unknown} */ error) => this.#sidecar.warn('listener', `a listener of ${this.name} failed: ${messageOf(error)}`);
-      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) callLater(listener, report);
+      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) this.#notify(listener);
       this.#state = state;
     }
     // If a later page was newer, the next request returns immediately.

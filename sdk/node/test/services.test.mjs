@@ -130,6 +130,17 @@ test('settings have the value formats of the Rust SDK', async (t) => {
   assert.throws(() => settings.getFloat('hex'), { code: 'invalid' });
 });
 
+test('a watcher starts with the current state', async (t) => {
+  await set('watched', { size: '1' });
+  const settings = await connect(t, member).settings('watched');
+  /** @type {number[]} */
+  const seen = [];
+  settings.watch(() => seen.push(settings.getInt('size')));
+  await set('watched', { size: '2' });
+  await until('the change arrives', () => seen.includes(2));
+  assert.deepEqual(seen, [1, 2]);
+});
+
 test('a listener that fails is reported, and is called again', async (t) => {
   const client = connect(t, member);
   const settings = await client.settings('listener');
@@ -162,7 +173,7 @@ test('views stay readable through an outage, and recover with a sidecar that has
   await member.stop();
   await until('the outage is reported', () => settings.stale && service.stale && client.warnings.length > 0);
   assert.deepEqual([settings.get('color'), service.pick().port], ['red', 1]);
-  await assert.rejects(client.service('outage', { waitMs: 0 }), { code: 'unreachable' });
+  await assert.rejects(client.service('outage', { waitMs: 0 }), { code: 'unreachable', message: /`quorate dev`/ });
 
   rmSync(member.data, { recursive: true });
   await member.start();

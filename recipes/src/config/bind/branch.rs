@@ -8,7 +8,7 @@ use crate::config::{
     env::is_unprefixed,
     key::{Key, Part, append, spell, squeeze, without_brackets},
     snapshot::{Entry, Unusable},
-    usage::Shape,
+    usage::{Reads, Shape},
 };
 
 /// What earlier attempts have revealed about the target type.
@@ -172,17 +172,17 @@ impl<'a> Branch<'a> {
         Some(Self { key: key.clone(), ..child })
     }
 
-    /// Records that the type ignores everything below this key except `fields`.
-    pub(super) fn reads_only(&self, fields: Vec<Key>) {
+    /// Records that the type ignores everything else below this key.
+    pub(super) fn reads_only(&self, reads: Reads) {
         if !self.is_whole {
-            self.hints.borrow_mut().shape.insert(self.key.clone(), fields);
+            self.hints.borrow_mut().shape.insert(self.key.clone(), reads);
         }
     }
 
     pub(super) fn text(&self) -> Result<&'a str, DeError> {
         self.need_whole_keys()?;
         if self.snapshot.below(&self.key).nth(1).is_some() {
-            self.reads_only(Vec::new());
+            self.reads_only(Reads::default());
         }
         match self.entry() {
             Some(_) if self.is_unset() => Err(DeError::new(EMPTY)),

@@ -15,7 +15,7 @@ use super::{
     branch::Branch,
     error::{DOCUMENT, DeError},
 };
-use crate::config::{ConfigSnapshot, key::Part, values};
+use crate::config::{ConfigSnapshot, key::Part, usage::Reads, values};
 
 impl Branch<'_> {
     /// Visits the elements of a list, all of which are in `layer`. As in Spring, lists from several layers are not
@@ -174,7 +174,9 @@ impl<'de> Deserializer<'de> for Branch<'_> {
             && (self.field("secs").is_none() || self.overrides_children())
         {
             let invalid = || DeError::new("expected a duration such as 500ms, 10s or PT10S that is not negative");
-            let duration = parse_duration(self.text()?).ok_or_else(invalid)?;
+            let text = self.text()?;
+            let duration = parse_duration(text).ok_or_else(invalid)?;
+            values::warn_if_unitless(&self.name, text);
             let parts = [duration.as_secs(), duration.subsec_nanos().into()];
             return visitor.visit_seq(SeqDeserializer::new(parts.into_iter()));
         }
@@ -192,7 +194,8 @@ impl<'de> Deserializer<'de> for Branch<'_> {
             }
         }
         let declared = fields.iter().map(|name| self.key.child(Part::name(name)));
-        self.reads_only(declared.chain(found.iter().map(|(_, field)| field.key.clone())).collect());
+        let keys = declared.chain(found.iter().map(|(_, field)| field.key.clone())).collect();
+        self.reads_only(Reads { keys, fields });
         if found.iter().all(|(_, field)| field.is_unset()) {
             self.unset_if_unrelated();
         }

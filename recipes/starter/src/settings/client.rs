@@ -47,10 +47,7 @@ pub(crate) fn builder(local: &LocalSettings, embedded: Endpoints) -> Result<Clie
     if let Ok(Some(timeout)) = local.get::<Duration>("quorate.session-timeout")
         && timeout < Duration::from_secs(1)
     {
-        tracing::warn!(
-            ?timeout,
-            "quorate.session-timeout is below one second; a number without a unit is milliseconds"
-        );
+        tracing::warn!(?timeout, "quorate.session-timeout is below one second");
     }
     let mut builder = quorate::internal::from_variables(|name| variables.get(name).cloned()).tls(tls(local)?);
     if !local.has_variable("QUORATE_FOLLOW_MEMBERS")

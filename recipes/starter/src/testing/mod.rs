@@ -29,7 +29,7 @@ pub use error::TestError;
 use namespace::Namespace;
 use quorate::Client;
 use quorate_recipes::{
-    config::{ReplicaReport, ReplicaState, replica_reports},
+    config::{KeyStates, KeySummary, ReplicaReport, ReplicaState, replica_reports},
     job::{JobControl, Outcome},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -102,7 +102,8 @@ impl TestService {
     }
 
     /// Stores a setting in the ensemble, and waits until the live values of all replicas have applied it. For a setting
-    /// that is read only at startup, use [`TestServiceBuilder::set`].
+    /// that is read only at startup, use [`TestServiceBuilder::set`]. If a replica does not use the value, for example
+    /// because the key is misspelled, this prints a warning to the test's output.
     ///
     /// # Errors
     /// Returns [`TestError::Rejected`] if a live value rejects the setting. As in production, the setting stays stored
@@ -118,8 +119,14 @@ impl TestService {
         let config = &self.started.config;
         config.refresh().await?;
         let before = config.revision();
-        config.edit().set(key, value).commit().await?;
+        let committed = config.edit().set(key, value).apply().await?;
         let reports = self.wait("the replicas to apply a setting", self.current_reports()).await??;
+        let replicas: Vec<_> = reports.iter().map(KeyStates::new).collect();
+        let mut summaries = committed.changes.iter().map(|change| KeySummary::of(key, &change.context, &replicas));
+        if let Some(summary) = summaries.find(|summary| !summary.is_applied()) {
+            // Tests rarely install a logger.
+            eprintln!("warning: not every replica uses the new value of {key}: {summary}");
+        }
         let mut rejections = reports.into_iter().flat_map(|report| report.rejected);
         match rejections.find(|rejection| rejection.covers(key) || rejection.revision > before) {
             Some(rejection) => Err(TestError::Rejected { key: key.to_owned(), reason: rejection.reason }),
