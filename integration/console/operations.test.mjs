@@ -146,5 +146,5 @@ test('empty pages show a first step, and every page reports a lost quorum or an 
 
   members[0].kill('SIGKILL');
   await expectText(page.locator('#banner'), /Not updated for \d+ s/);
-  await expectText(page.locator('h1'), 'Not serving');
+  await expectText(page.locator('h1'), 'The server does not respond');
 });

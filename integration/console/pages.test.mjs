@@ -172,6 +172,17 @@ test('a rejected setting shows its reason, and an edit corrects it', async (t) =
   await expectText(row(page, 'db.url'), 'postgres://db.staging.internal/orders');
 });
 
+test('overridden, misspelled and applied keys have different states', async (t) => {
+  await demo.api('config', { application: 'payments', changes: [{ key: 'db.pool.max-sise', value: '5' }] });
+  const page = await open(t, 'settings', 'payments');
+
+  await expectText(page.locator('h1'), '1 of 2 replicas of payments applied the current settings; 1 key is unused');
+  await expectText(row(page, 'provider.retries'), '1 overridden 1 applied');
+  await expectText(row(page, 'db.pool.max-sise'), '2 unused Did you mean db.pool.max-size?');
+  await expectText(row(page, 'log.level'), '2 applied');
+  await checkAppearance(page, 'key-states');
+});
+
 test('the second of two concurrent editors sees the conflict, and can overwrite', async (t) => {
   const [first, second] = [await open(t, 'settings', 'payments'), await open(t, 'settings', 'payments')];
   const stored = () => demo.run('get', '/config/payments/provider.retries');
@@ -223,6 +234,8 @@ test('a bad value is found in the history with its author and rolled back, and a
   await checkAppearance(page, 'rollback');
   await confirm(page, 'Roll back', 'db.pool.max-size 0');
   await uses(10);
+  // A list does not change while the pointer is on it.
+  await page.mouse.move(0, 0);
   await expectText(entries.first(), /token:ann.* Undoes revision/);
   await checkAppearance(page, 'history');
 });

@@ -13,6 +13,7 @@ use std::{
 use clap::Args;
 use futures_util::future::BoxFuture;
 use quorate::{Admin, Client, ClientBuilder, Error, MemberInfo, MemberStatus, Role, Tls};
+use quorate_reports::shell_word;
 use quorate_tls::{Certificates, Connector, Own, Sources};
 
 use super::{
@@ -398,11 +399,13 @@ fn next(error: &Error) -> Option<String> {
     Some(match error {
         Error::NoNode { path } => {
             let parent = path.rsplit_once('/').map_or("/", |(parent, _)| if parent.is_empty() { "/" } else { parent });
-            format!("run `quorate ls {parent}` to list the existing nodes")
+            format!("run `quorate ls {}` to list the existing nodes", shell_word(parent))
         }
-        Error::NodeExists { path } => format!("run `quorate set {path} DATA` to change its data"),
-        Error::BadVersion { path } => format!("run `quorate stat {path}` to see its current version"),
-        Error::NotEmpty { path } => format!("run `quorate rm -r {path}` to delete it with its descendants"),
+        Error::NodeExists { path } => format!("run `quorate set {} DATA` to change its data", shell_word(path)),
+        Error::BadVersion { path } => format!("run `quorate stat {}` to see its current version", shell_word(path)),
+        Error::NotEmpty { path } => {
+            format!("run `quorate rm -r {}` to delete it with its descendants", shell_word(path))
+        }
         Error::NoAuth { .. } => {
             "ask an operator for the permission, or authenticate with --auth, --token-file or --tls-cert".into()
         }

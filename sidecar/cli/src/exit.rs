@@ -5,7 +5,10 @@ use std::{fmt, io, process::ExitCode, sync::OnceLock};
 use rustix::process::Signal;
 use serde::Serialize;
 
-use super::output::{self, Format};
+use super::{
+    output::{self, Format},
+    suggestion,
+};
 
 /// The exit codes of all commands. `lock` otherwise exits with the code of the command that it ran.
 pub(super) const HELP: &str = "\
@@ -118,7 +121,7 @@ impl Failure {
     /// Adds the next step for the user.
     #[must_use]
     pub(super) fn next(self, step: impl Into<String>) -> Self {
-        Self { next: Some(step.into()), ..self }
+        Self { next: Some(suggestion::complete(&step.into())), ..self }
     }
 
     /// Adds a step after the next step, if there is one.

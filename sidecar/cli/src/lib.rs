@@ -26,6 +26,7 @@ mod progress;
 mod reference;
 mod server_settings;
 mod signals;
+mod suggestion;
 mod systemd;
 mod telemetry;
 mod zookeeper;
@@ -119,6 +120,7 @@ pub fn run() -> ExitCode {
     let parse = |matches: ArgMatches| {
         let subcommands = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
         exit::COMMAND.get_or_init(|| subcommands.fold("quorate".into(), |words, (word, _)| format!("{words} {word}")));
+        suggestion::init(Cli::command, &matches);
         let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
         Ok((cli, output_format(&matches)))
     };

@@ -35,7 +35,7 @@ pub(crate) fn problems(services: &[ServiceSummary]) -> Vec<Problem> {
             0 => (
                 format!("service {name} has no healthy instance: none is registered"),
                 format!(
-                    "start an instance; if the service is retired, run `quorate service prune {}`",
+                    "start an instance; if the service is retired, run `quorate service prune {} --older-than 0s`",
                     shell_word(name)
                 ),
             ),

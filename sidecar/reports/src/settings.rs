@@ -5,7 +5,10 @@ use std::{borrow::Cow, collections::BTreeMap, ops::Not};
 use quorate::{Client, Error, SessionId};
 use quorate_recipes::{
     Result,
-    config::{self, Config, ConfigError, Origin, Rejection, ReplicaState},
+    config::{
+        self, Config, ConfigError, Effect, KeyState, KeyStates, KeySummary, Origin, Rejection, ReplicaReport,
+        ReplicaState,
+    },
 };
 use serde::Serialize;
 
@@ -21,6 +24,8 @@ pub struct SettingsReport {
     pub applications: Vec<Application>,
     /// The replicas, by application, host and process id.
     pub replicas: Vec<Replica>,
+    /// The reports that the replicas have published.
+    pub reports: Vec<ReplicaReport>,
 }
 
 /// An application that reads settings.
@@ -37,6 +42,8 @@ pub struct Application {
     pub pending: usize,
     /// The number of replicas that have rejected the current revision.
     pub rejected: usize,
+    /// The number of other replicas that override a key, or need a restart for one.
+    pub deviating: usize,
 }
 
 /// The state of one replica.
@@ -61,6 +68,42 @@ pub struct Replica {
     /// What it has rejected, and why.
     #[cfg_attr(feature = "schema", schemars(with = "Vec<()>"))]
     pub rejected: Vec<Rejection>,
+    /// `overridden` or `needs_restart` if it has accepted the current revision, but uses another value for some key.
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
+    pub effect: Option<Effect>,
+}
+
+/// What the effective value of a key does in the replicas that read its context.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(JsonSchema))]
+pub struct KeyUse<'a> {
+    key: &'a str,
+    /// The application whose context stores the value.
+    application: &'a str,
+    /// The number of replicas in each state: `rejected`, `pending`, `overridden`, `needs_restart`, `unknown`, `shadowed`,
+    /// `unused` or `applied`.
+    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, usize>"))]
+    states: BTreeMap<KeyState, usize>,
+    /// If no replica reads the key, a similar one that is in use.
+    nearest: Option<&'a str>,
+}
+
+impl SettingsReport {
+    /// What the effective values of `contexts` do in the replicas of an application.
+    pub fn key_uses<'a>(&'a self, application: &str, contexts: &'a [Context]) -> Vec<KeyUse<'a>> {
+        // Any replica can read the shared settings.
+        let own =
+            self.reports.iter().filter(|report| report.application == application || application == "application");
+        let replicas: Vec<_> = own.map(KeyStates::new).collect();
+        let mut uses = Vec::new();
+        for Context { path, application, settings, .. } in contexts {
+            for Stored { key, .. } in settings.iter().filter(|stored| !stored.overridden) {
+                let KeySummary { states, nearest, .. } = KeySummary::of(key, path, &replicas);
+                uses.push(KeyUse { key, application, states, nearest });
+            }
+        }
+        uses
+    }
 }
 
 /// The stored settings of one context.
@@ -120,12 +163,14 @@ pub async fn report(client: &Client) -> Result<SettingsReport> {
         .map(|(name, profiles)| (name.clone(), Application { name, profiles, ..Application::default() }))
         .collect();
     let mut replicas = Vec::new();
-    for report in reports {
+    for report in reports.iter().cloned() {
         let new = || Application { name: report.application.clone(), ..Application::default() };
         let application = applications.entry(report.application.clone()).or_insert_with(new);
         application.replicas += 1;
         application.pending += usize::from(report.state == ReplicaState::Pending);
         application.rejected += usize::from(report.state == ReplicaState::Rejected);
+        let effect = report.deviation();
+        application.deviating += usize::from(effect.is_some());
         for profile in &report.profiles {
             if let Err(at) = application.profiles.binary_search(profile) {
                 application.profiles.insert(at, profile.clone());
@@ -140,9 +185,10 @@ pub async fn report(client: &Client) -> Result<SettingsReport> {
             revision: report.revision,
             state: report.state,
             rejected: report.rejected,
+            effect,
         });
     }
-    Ok(SettingsReport { applications: applications.into_values().collect(), replicas })
+    Ok(SettingsReport { applications: applications.into_values().collect(), replicas, reports })
 }
 
 pub(crate) fn problems(report: &SettingsReport) -> Vec<Problem> {

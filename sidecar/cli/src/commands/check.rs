@@ -18,6 +18,7 @@ use crate::{
     ensemble::Ensemble,
     exit::{Exit, Failure},
     output::{self, Format},
+    suggestion,
 };
 
 const WARNINGS_PER_AREA: usize = 10;
@@ -72,7 +73,7 @@ impl Check {
         let mut findings = problems(&answers, &self.ensemble.ask_about(&mut skipped).await?);
         findings.extend(skipped.into_iter().map(|(id, reason)| {
             let what = format!("member {id} was not checked: {reason}");
-            Problem::of_ensemble(Severity::Warning, what, "add it to --endpoint, or run `quorate check` on its host")
+            Problem::of_ensemble(Severity::Warning, what, "add it to --endpoint, or run the check on its host")
         }));
         let members: Vec<_> = answers
             .iter()
@@ -86,6 +87,9 @@ impl Check {
         let serving: Vec<_> = serving.map(|(endpoint, _)| endpoint.clone()).collect();
         if !serving.is_empty() {
             findings.extend(self.applications.problems(&self.ensemble.with_endpoints(serving)).await);
+        }
+        for finding in &mut findings {
+            finding.next = suggestion::complete(&finding.next);
         }
         let has_only_observers = members.is_empty();
         match self.ensemble.output {

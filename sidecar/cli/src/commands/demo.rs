@@ -12,7 +12,8 @@ use futures_util::{
 };
 use quorate::{Client, Tls};
 use quorate_recipes::{
-    CancellationToken, Config, Election, HolderInfo, Instance, Job, Mutex, Registry, discovery::HealthStatus,
+    CancellationToken, Config, Election, HolderInfo, Instance, Job, Mutex, Registry, config::Env,
+    discovery::HealthStatus,
 };
 use serde::Deserialize;
 use tokio::{net::TcpListener, time::sleep};
@@ -109,7 +110,10 @@ impl Replica {
     /// Answers HTTP requests with the pool size that is in use.
     async fn serve(&self) -> Result<Task> {
         let limit = if self.version == "2.3.1" { 40 } else { 100 };
-        let config = Config::spring(&self.client).application(self.service).await?;
+        let pinned = (self.id == "payments-2").then(|| ("PROVIDER_RETRIES".to_owned(), "5".to_owned()));
+        let config = Config::spring(&self.client).application(self.service).override_with(Env::of("", pinned)).await?;
+        let others = ["checkout.timeout", "db.url", "log.level", "provider.retries"];
+        let others = future::try_join_all(others.map(|key| config.live::<Option<String>>(key).into_future())).await?;
         let pool = config.live::<Pool>("db.pool").validate(move |pool| match pool.max_size {
             size if size > limit => Err(format!("max-size is {size}, but this version supports at most {limit}")),
             _ => Ok(()),
@@ -129,7 +133,7 @@ impl Replica {
         let id = self.id.clone();
         let answer = move || future::ready(format!("{id} uses {} database connections\n", pool.load().max_size));
         Ok(async move {
-            let _alive = (config, registration);
+            let _alive = (others, registration);
             Ok(axum::serve(listener, axum::Router::new().fallback(answer)).await?)
         }
         .boxed_local())

@@ -254,7 +254,7 @@ impl Change {
         })?;
         show(&seats, ensemble.output)?;
         if seats.seats.iter().any(is_pending) {
-            output::message(CONTINUES);
+            output::message(crate::suggestion::complete(CONTINUES));
         }
         Ok(())
     }

@@ -145,7 +145,7 @@ pub(crate) fn problems(listed: &Result<ObserverList, Error>, members: &[&MemberS
     let warnings: std::collections::BTreeSet<_> = list.observers.iter().flat_map(|one| &one.warnings).collect();
     let warnings = warnings.into_iter().filter_map(|warning| {
         let names = names(list, &|one: &ObserverInfo| one.warnings.contains(warning))?;
-        Some((output::plain(format!("observer {names}: {warning}")), "see its log and `quorate status` on its host"))
+        Some((output::plain(format!("observer {names}: {warning}")), "see its log, and check its status on its host"))
     });
     groups.into_iter().flatten().chain(warnings).chain(incomplete).collect()
 }

@@ -27,6 +27,7 @@ mod settings;
 mod signals;
 mod status;
 #[cfg(target_os = "linux")]
+mod suggestions;
 mod terminal;
 mod tls;
 mod traces;

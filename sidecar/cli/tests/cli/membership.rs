@@ -61,7 +61,7 @@ fn an_interrupted_removal_blocks_other_changes_until_it_is_cancelled() {
 
     let said = removing.end();
     said.refused(130, "interrupted: the membership change continues");
-    assert!(said.err.contains("`quorate member cancel`"), "{said:?}");
+    assert!(said.err.contains("`quorate member cancel"), "{said:?}");
     for change in ["remove 3", "add 4=127.0.0.1:1", "replace 3 4=127.0.0.1:1", "remove 3 --confirm-removal 1"] {
         run(&mut at(&members, &format!("member {change}"))).refused(1, "the removal of member 2 is still pending");
     }

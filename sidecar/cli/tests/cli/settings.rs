@@ -3,6 +3,7 @@
 mod effects;
 mod history;
 mod rollout;
+mod states;
 
 use std::{fs, time::Duration};
 

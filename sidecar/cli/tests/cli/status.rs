@@ -84,7 +84,10 @@ async fn check_warns_until_an_upgrade_is_finished() {
     let check = || run(&mut quorate(["check", "--endpoint", &ensemble.endpoint(1)]));
 
     let unfinished = check();
-    assert!(unfinished.code == Some(0) && unfinished.out.contains("`quorate upgrade finish`"), "{unfinished:?}");
+    assert!(
+        unfinished.code == Some(0) && unfinished.out.contains("`quorate upgrade finish --endpoint"),
+        "{unfinished:?}"
+    );
 
     Admin::new(ensemble.endpoint(1)).unwrap().finish_upgrade().await.unwrap();
     assert!(!check().out.contains("upgrade"));

@@ -5,12 +5,14 @@ use std::{collections::BTreeSet, time::Duration};
 use clap::Args;
 use quorate::Client;
 use quorate_recipes::config::{Committed, ConfigError, Edit, KeyChange, Rollback};
+use quorate_reports::shell_word;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
     differences::differences,
     health::{Health, HealthOptions},
+    remedy::remedy,
     replicas::{self, Scope},
     rollout::{self, Rollout, Verdict},
     secrets::Secrets,
@@ -22,6 +24,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{self, Format},
     signals::Stop,
+    suggestion,
 };
 
 /// How long an edit without --wait waits for the replicas. They collect changes for 300 ms, and report once a second.
@@ -104,7 +107,7 @@ impl Transaction for Rollback {
 }
 
 impl Wait {
-    /// Prints the differences, commits them, and reports rejections or, with --wait, their whole effect.
+    /// Prints the differences, commits them, and reports their effect.
     pub(super) async fn commit(
         &self,
         target: &Target,
@@ -157,27 +160,33 @@ impl Wait {
                 output::json(&json!({ "revision": committed.revision, "changes": committed.changes }))?;
             }
             let scope = Scope { applications: [application.to_owned()].into(), ..scope };
-            self.warn_of_rejections(Rollout::new(target, client, application, &committed, scope, &[])).await;
+            self.warn_of_problems(Rollout::new(target, client, application, &committed, scope, &[])).await;
         }
         Ok(printed?)
     }
 
     /// Only prints warnings, because without --wait, the exit code reports whether the edit is stored.
-    async fn warn_of_rejections(&self, mut rollout: Rollout<'_>) {
+    async fn warn_of_problems(&self, mut rollout: Rollout<'_>) {
         match timeout(REJECTIONS_WITHIN, rollout.first_rejection()).await {
             Ok(Ok(Some(Verdict::Failed { summary, .. }))) => {
                 warn(summary);
                 rollout.read_rejected_settings().await;
                 output::message(self.table(&rollout));
-                output::message(rollout.remedy());
+                output::message(suggestion::complete(&remedy(&rollout).await));
             }
-            Ok(Ok(_)) => {}
+            Ok(Ok(_)) => {
+                rollout.await_reads().await;
+                rollout.unbound().iter().for_each(warn);
+                if let Err(failure) = rollout.check_effects() {
+                    warn(failure.line());
+                }
+            }
             Ok(Err(failure)) => {
                 warn(format_args!("cannot check whether the replicas accept the change: {}", failure.line()))
             }
             Err(_) => warn(format_args!(
                 "not all replicas have reported on the change yet; run `quorate config show {}` to follow it",
-                rollout.application
+                shell_word(rollout.application)
             )),
         }
     }
@@ -199,7 +208,8 @@ impl Wait {
             output::message(format_args!("interrupted: revision {revision} is stored, and will not be rolled back"));
         })?;
         rollout.read_rejected_settings().await;
-        let stored = format!("the change is stored; run `quorate config show {application}` to follow it");
+        let stored =
+            format!("the change is stored; run `quorate config show {}` to follow it", shell_word(application));
         let mut rollback = None;
         let result = match verdict {
             Verdict::Applied => {
@@ -239,12 +249,13 @@ impl Wait {
                         Failure::new(Exit::RolledBack, reason)
                             .next(format!("the change was rolled back in revision {revision}"))
                     }
-                    Err(problem) => Failure::new(Exit::NotRolledBack, format_args!("{reason}, and {problem}"))
-                        .next(format!("run `quorate config history {application}`, and correct the settings")),
+                    Err(problem) => Failure::new(Exit::NotRolledBack, format_args!("{reason}, and {problem}")).next(
+                        format!("run `quorate config history {}`, and correct the settings", shell_word(application)),
+                    ),
                 })
             }
             Verdict::Failed { summary, .. } => {
-                Err(Failure::new(Exit::Refused, output::plain(summary)).next(rollout.remedy()))
+                Err(Failure::new(Exit::Refused, output::plain(summary)).next(remedy(&rollout).await))
             }
         };
         let unbound = rollout.unbound();
@@ -266,5 +277,5 @@ impl Wait {
 }
 
 fn warn(warning: impl ToString) {
-    output::message(format_args!("warning: {}", output::plain(warning.to_string())));
+    output::message(format_args!("warning: {}", output::plain(suggestion::complete(&warning.to_string()))));
 }

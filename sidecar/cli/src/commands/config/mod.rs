@@ -8,6 +8,7 @@ mod file_name;
 mod health;
 mod history;
 mod import;
+mod remedy;
 mod replicas;
 mod rollback;
 mod rollout;

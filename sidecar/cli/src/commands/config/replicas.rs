@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use quorate::{Client, Error, SessionId};
-use quorate_recipes::config::{Effect, ReplicaReport, ReplicaState, replica_reports};
+use quorate_recipes::config::{Effect, KeyState, KeySummary, ReplicaReport, replica_reports};
 use serde_json::{Value, json};
 
 use super::target::{SHARED, Target, warn_if_hidden};
@@ -111,28 +111,23 @@ pub(super) fn table(
     if reports.is_empty() {
         return "no running replica reports on these settings".into();
     }
-    let mut counts = Vec::new();
-    let mut rows = Vec::new();
-    let state = |report: &ReplicaReport| match (report.state, effect(report)) {
-        (ReplicaState::Rejected, _) => "rejected",
-        (ReplicaState::Pending, _) => "pending",
-        (_, Some(Effect::Overridden)) => "overridden",
-        (_, Some(Effect::NeedsRestart)) => "needs restart",
-        (_, Some(Effect::Unknown)) => "unknown",
-        (_, Some(Effect::Shadowed)) => "shadowed",
-        (_, Some(Effect::Unused)) => "unused",
-        _ => "applied",
-    };
-    for word in ["rejected", "pending", "overridden", "needs restart", "unknown", "shadowed", "unused", "applied"] {
-        let before = rows.len();
-        rows.extend(reports.iter().filter(|report| state(report) == word).map(|report| {
-            let reasons: Vec<_> = report.rejected.iter().map(|rejection| display(&rejection.reason)).collect();
-            let replica = format!("{}[{}]", report.host, report.pid);
-            let revision = report.revision.to_string();
-            [replica, report.application.clone(), report.profiles.join(","), word.into(), revision, reasons.join("; ")]
-        }));
-        counts.extend((rows.len() > before).then(|| format!("{} {word}", rows.len() - before)));
-    }
+    let mut states: Vec<_> =
+        reports.iter().map(|report| (KeyState::of(report.state, effect(report)), report)).collect();
+    states.sort_by_key(|(state, _)| *state);
+    let summary: KeySummary<'_> = states.iter().map(|(state, _)| *state).collect();
+    let rows = states.into_iter().map(|(state, report)| {
+        let reasons: Vec<_> = report.rejected.iter().map(|rejection| display(&rejection.reason)).collect();
+        let replica = format!("{}[{}]", report.host, report.pid);
+        let revision = report.revision.to_string();
+        [
+            replica,
+            report.application.clone(),
+            report.profiles.join(","),
+            state.to_string(),
+            revision,
+            reasons.join("; "),
+        ]
+    });
     let head = ["REPLICA", "APPLICATION", "PROFILES", "STATE", "REVISION", "REASON"];
-    format!("{}\n{}", counts.join(", "), output::table(head, [false, false, false, false, true, false], rows))
+    format!("{summary}\n{}", output::table(head, [false, false, false, false, true, false], rows.collect()))
 }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     exit::{Exit, Failure},
-    output,
+    output, suggestion,
 };
 
 /// Undo a change, or return to an earlier revision, in a new edit
@@ -118,8 +118,10 @@ impl Rollback {
             }
             return Ok(latest.revision);
         };
-        Err(Failure::new(Exit::Refused, format_args!("cannot roll back: {reason}"))
-            .next(format!("to undo it or another change, pass a revision from `quorate config history {application}`")))
+        Err(Failure::new(Exit::Refused, format_args!("cannot roll back: {reason}")).next(format!(
+            "to undo it or another change, pass a revision from `quorate config history {}`",
+            shell_word(application)
+        )))
     }
 
     /// The application also reads the shared settings, so a later change to them is the more likely cause of a failure.
@@ -132,12 +134,12 @@ impl Rollback {
             let entries = if_permitted(target.within(History::new(client, &target.root, name).entries()).await)?;
             if let Some(later) = entries.first().filter(|later| later.revision > revision) {
                 let name = output::plain(shell_word(name));
-                output::message(format_args!(
+                output::message(suggestion::complete(&format!(
                     "warning: the shared settings changed later, in {}; to undo that, run `quorate config rollback \
                      {name} {}`",
                     heading(later),
                     later.revision
-                ));
+                )));
             }
         }
         Ok(())
@@ -164,7 +166,7 @@ impl Rollback {
         let (exit, step) = match cause {
             HistoryError::NoRevision { .. } | HistoryError::TooOld { .. } => (
                 Exit::NotFound,
-                format!("run `quorate config history {}` to list the revisions", self.scope.application),
+                format!("run `quorate config history {}` to list the revisions", shell_word(&self.scope.application)),
             ),
             HistoryError::Conflict { .. } => {
                 (Exit::Refused, "pass --dry-run to see the differences, or --force to overwrite it".to_owned())

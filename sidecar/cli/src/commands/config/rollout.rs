@@ -8,15 +8,15 @@ use std::{
 
 use quorate::Client;
 use quorate_recipes::config::{
-    Committed, ConfigError, Effect, History, HistoryEntry, KeyChange, Rejection, ReplicaReport, ReplicaState,
+    Committed, ConfigError, Effect, History, HistoryEntry, KeyChange, KeyStates, KeySummary, Rejection, ReplicaReport,
+    ReplicaState,
 };
-use quorate_reports::shell_word;
 use tokio::time::{Instant, sleep};
 
 use super::{
     health::{Health, Unhealthy},
     replicas::{self, Scope},
-    target::{ROOT_DEFAULT, SHARED, Target},
+    target::{SHARED, Target},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -33,7 +33,7 @@ pub(super) struct Rollout<'a> {
     pub(super) client: &'a Client,
     pub(super) application: &'a str,
     pub(super) committed: &'a Committed,
-    scope: Scope,
+    pub(super) scope: Scope,
     /// The last reports of the replicas that read one of the contexts.
     pub(super) reports: Vec<ReplicaReport>,
     /// The sessions of the replicas that have accepted the edit. What they reject afterwards is a later edit.
@@ -63,6 +63,7 @@ pub(super) struct Unbound<'a> {
     pub(super) key: &'a str,
     /// The number of replicas that have not reported whether they bind it.
     unknown: usize,
+    nearest: Option<String>,
 }
 
 impl<'a> Rollout<'a> {
@@ -138,6 +139,17 @@ impl<'a> Rollout<'a> {
         }
     }
 
+    /// Gives the replicas that read a key on demand the time to do so.
+    pub(super) async fn await_reads(&mut self) {
+        let poll = async {
+            // After a failure, the last reports are still valid.
+            while self.count(Effect::NeedsRestart) > 0 && self.read_reports(false).await.is_ok() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        _ = tokio::time::timeout(READ_WITHIN, poll).await;
+    }
+
     /// Reads the settings of the replicas that have rejected any, for [`Self::values`].
     pub(super) async fn read_rejected_settings(&mut self) {
         let rejecting = self.reports.iter().filter(|report| !report.rejected.is_empty());
@@ -158,21 +170,6 @@ impl<'a> Rollout<'a> {
         let edited =
             changes.flat_map(|change| change.after.iter().chain(&change.before).map(|value| (&*change.key, &**value)));
         edited.chain(self.stored.iter().map(|(key, value)| (&**key, &**value)))
-    }
-
-    /// What an operator should do about a rejected edit.
-    pub(super) fn remedy(&self) -> String {
-        let consequence = "the change is stored, and a restarted replica cannot use it";
-        // Only an edit that the history has recorded can be undone.
-        if self.committed.changes.is_empty() || self.committed.warning.is_some() {
-            return format!("{consequence}; correct it with `quorate config set`");
-        }
-        let mut command =
-            format!("quorate config rollback {} {}", shell_word(self.application), self.committed.revision);
-        if self.target.root != ROOT_DEFAULT {
-            command += &format!(" --root {}", shell_word(&self.target.root));
-        }
-        output::plain(format!("{consequence}; correct it with `quorate config set`, or undo it with `{command}`"))
     }
 
     /// What the keys of the edit do in a replica, if it has applied them and says so.
@@ -241,11 +238,13 @@ impl<'a> Rollout<'a> {
 
     /// The keys that at least one replica ignores, and that none binds.
     pub(super) fn unbound(&self) -> Vec<Unbound<'a>> {
+        let indexed: Vec<_> = self.reports.iter().map(KeyStates::new).collect();
         let unbound = |KeyChange { context, key, .. }: &'a KeyChange| {
             let readers = self.reports.iter().filter(|report| report.contexts.contains(context));
             let binds: Vec<_> = readers.map(|report| report.binds(key, self.committed.revision)).collect();
             let unknown = binds.iter().filter(|binds| binds.is_none()).count();
-            (unknown < binds.len() && !binds.contains(&Some(true))).then_some(Unbound { key, unknown })
+            let nearest = KeySummary::of(key, context, &indexed).nearest.map(str::to_owned);
+            (unknown < binds.len() && !binds.contains(&Some(true))).then_some(Unbound { key, unknown, nearest })
         };
         self.committed.changes.iter().filter(|change| change.after.is_some()).filter_map(unbound).collect()
     }
@@ -308,13 +307,13 @@ impl<'a> Rollout<'a> {
     }
 
     /// Excludes earlier rejections of other keys, and later ones of a value that has accepted the edit.
-    fn may_cause(&self, rejection: &Rejection) -> bool {
+    pub(super) fn may_cause(&self, rejection: &Rejection) -> bool {
         let Committed { revision, changes, .. } = self.committed;
         let is_new = !changes.is_empty() && rejection.revision >= *revision;
         (is_new || self.names_key_of(rejection)) && rejection.applied_revision < *revision
     }
 
-    fn names_key_of(&self, rejection: &Rejection) -> bool {
+    pub(super) fn names_key_of(&self, rejection: &Rejection) -> bool {
         self.scope.keys.iter().any(|key| rejection.covers(key))
     }
 
@@ -358,6 +357,9 @@ impl fmt::Display for Unbound<'_> {
         if self.unknown > 0 {
             write!(f, ", except perhaps {} that did not report on it", self.unknown)?;
         }
-        f.write_str("; check its spelling, and that it is not read only from local sources")
+        match &self.nearest {
+            Some(nearest) => write!(f, "; did you mean {nearest}?"),
+            None => f.write_str("; check its spelling, and that it is not read only from local sources"),
+        }
     }
 }

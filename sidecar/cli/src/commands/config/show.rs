@@ -4,7 +4,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use quorate::Client;
-use quorate_recipes::config::{self, Config, Precedence, ReplicaState, Setting};
+use quorate_recipes::config::{self, Config, KeyStates, KeySummary, Precedence, ReplicaReport, ReplicaState, Setting};
+use quorate_reports::shell_word;
 use serde::Serialize;
 use serde_json::json;
 
@@ -16,6 +17,7 @@ use super::{
 use crate::{
     exit::{Exit, Failure},
     output::{self, Format},
+    suggestion,
 };
 
 /// Show an application's effective settings, their origins, and which replicas have applied or rejected them
@@ -89,6 +91,8 @@ struct Summary {
     applied: usize,
     pending: usize,
     rejected: usize,
+    /// Those of `applied` that override a key, or need a restart for one.
+    deviating: usize,
 }
 
 const UNUSABLE: &str = "not UTF-8, or its placeholders are circular or too large";
@@ -117,28 +121,42 @@ impl Show {
         let reports = replicas::read_permitted(&self.target, client, Some(application)).await?;
         let snapshot = config.snapshot();
         let rows: Vec<_> = snapshot.settings().map(row).collect();
+        let indexed: Vec<_> = reports.iter().flatten().map(KeyStates::new).collect();
+        let contexts = config.contexts();
+        let summary = |row: &Row<'_>| {
+            let context = contexts.iter().find(|context| row.from.starts_with(&format!("{context}/")));
+            context.map(|context| KeySummary::of(row.key, context, &indexed)).unwrap_or_default()
+        };
         if self.target.ensemble.output == Format::Json {
             return Ok(output::json(&json!({
                 "application": application,
                 "profiles": self.view.profile,
-                "contexts": config.contexts(),
+                "contexts": contexts,
                 "revision": snapshot.revision(),
                 "settings": rows,
-                "replicas": replicas::json(reports.as_deref().unwrap_or_default(), |_| None),
+                "keys": rows.iter().map(|row| (row.key, summary(row))).collect::<BTreeMap<_, _>>(),
+                "replicas": replicas::json(reports.as_deref().unwrap_or_default(), ReplicaReport::deviation),
             }))?);
         }
         if rows.is_empty() {
-            output::message("no settings; run `quorate config show` to list the applications and their profiles");
+            output::message(suggestion::complete(
+                "no settings; run `quorate config show` to list the applications and their profiles",
+            ));
         } else {
             let cells = |row: Row<'_>| {
                 let value = if self.secrets.show_secrets { row.value.map(Cow::from) } else { snapshot.masked(row.key) };
-                [row.key.into(), value.as_deref().map_or(format!("({UNUSABLE})"), abridged), row.from]
+                let states = summary(&row).to_string();
+                [row.key.into(), value.as_deref().map_or(format!("({UNUSABLE})"), abridged), row.from, states]
             };
-            output::line(&output::table(["KEY", "VALUE", "FROM"], [false; 3], rows.into_iter().map(cells).collect()))?;
+            output::line(&output::table(
+                ["KEY", "VALUE", "FROM", "REPLICAS"],
+                [false; 4],
+                rows.into_iter().map(cells).collect(),
+            ))?;
         }
         let values = || snapshot.settings().filter_map(|setting| Some((setting.key, setting.value?)));
         let table = |reports: Vec<_>| {
-            replicas::table(&reports, |_| None, |reason| self.secrets.display_quoting(reason, values()))
+            replicas::table(&reports, ReplicaReport::deviation, |reason| self.secrets.display_quoting(reason, values()))
         };
         let replicas = reports.map_or_else(|| "the replicas were not checked".into(), table);
         output::line(&format!("\nrevision {}: {replicas}", snapshot.revision()))?;
@@ -152,7 +170,8 @@ impl Show {
         }
         warn_if_hidden(client, &[&self.target.root], "the list may be incomplete").await;
         for report in replicas::read_permitted(&self.target, client, None).await?.unwrap_or_default() {
-            let summary = all.entry(report.application).or_default();
+            let summary = all.entry(report.application.clone()).or_default();
+            summary.deviating += usize::from(report.deviation().is_some());
             *match report.state {
                 ReplicaState::Applied => &mut summary.applied,
                 ReplicaState::Rejected => &mut summary.rejected,
@@ -163,17 +182,20 @@ impl Show {
         match self.target.ensemble.output {
             Format::Json => output::json(&all)?,
             Format::Table if all.is_empty() => {
-                output::message(format_args!("no settings; run `quorate config set {SHARED} KEY VALUE` to add one"));
+                output::message(suggestion::complete(&format!(
+                    "no settings; run `quorate config set {SHARED} KEY VALUE` to add one"
+                )));
             }
             Format::Table => {
                 let cells = |one: Summary| {
-                    let [applied, pending, rejected] = [one.applied, one.pending, one.rejected].map(|n| n.to_string());
-                    [one.application, one.profiles.join(","), applied, pending, rejected]
+                    let [applied, pending, rejected, deviating] =
+                        [one.applied - one.deviating, one.pending, one.rejected, one.deviating].map(|n| n.to_string());
+                    [one.application, one.profiles.join(","), applied, pending, rejected, deviating]
                 };
-                let head = ["APPLICATION", "PROFILES", "APPLIED", "PENDING", "REJECTED"];
+                let head = ["APPLICATION", "PROFILES", "APPLIED", "PENDING", "REJECTED", "DEVIATING"];
                 output::line(&output::table(
                     head,
-                    [false, false, true, true, true],
+                    [false, false, true, true, true, true],
                     all.into_iter().map(cells).collect(),
                 ))?;
             }
@@ -199,7 +221,7 @@ impl Get {
         };
         let Some(row) = snapshot.setting(&self.key).map(row) else {
             return Err(failure(Exit::NotFound, "not set")
-                .next(format!("run `quorate config show {}` to list the settings", self.application)));
+                .next(format!("run `quorate config show {}` to list the settings", shell_word(&self.application))));
         };
         match (self.target.ensemble.output, row.value) {
             (Format::Json, _) => output::json(&row)?,

@@ -174,7 +174,10 @@ impl Evict {
                 Exit::NotFound,
                 format_args!("cannot evict token {token} from {path}: no contender has it, so nothing was changed"),
             )
-            .next(format!("it may have left already; run `quorate locks show {path}` to see the current queue"))
+            .next(format!(
+                "it may have left already; run `quorate locks show {}` to see the current queue",
+                quorate_reports::shell_word(&path)
+            ))
         })?;
         let entry = Entry::new(&entry);
         if self.ensemble.output == Format::Json {

@@ -52,7 +52,11 @@ pub(crate) fn failure(error: impl Into<quorate_recipes::Error>) -> Failure {
 /// Formats a problem as `quorate check` prints it.
 pub(crate) fn problem_text(problem: &Problem) -> String {
     let kind = if problem.kind == Severity::Fault { "FAULT" } else { "warning" };
-    format!("{kind}: {}\n  {}", output::plain(problem.what.clone()), output::plain(problem.next.clone()))
+    format!(
+        "{kind}: {}\n  {}",
+        output::plain(problem.what.clone()),
+        output::plain(crate::suggestion::complete(&problem.next))
+    )
 }
 
 /// Warns that a list is incomplete, if there is a reason.

@@ -277,10 +277,7 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
     let pool = fixture.replica("prod", Duration::ZERO, 1);
 
     let warned = fixture.run_line("set orders size=2 pool.maks=3 --wait");
-    assert_eq!(
-        warned.err,
-        "warning: no replica binds the key \"pool.maks\"; check its spelling, and that it is not read only from local sources\n"
-    );
+    assert_eq!(warned.err, "warning: no replica binds the key \"pool.maks\"; did you mean pool.max?\n");
     assert_eq!(fixture.json(&["set", "orders", "pool.maks=4", "--wait"])["unbound"], json!(["pool.maks"]));
     fixture.out(&["unset", "orders", "pool.maks", "--wait"]);
 

@@ -12,7 +12,7 @@ use quorate_reports::{
     jobs::Job,
     locks::Lock,
     sessions::{Details, Session, parse_id},
-    settings::{self, Application, Context, Replica},
+    settings::{self, Application, Context, KeyUse, Replica},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -47,6 +47,7 @@ pub(super) fn routes(gateway: &Gateway) -> Router {
         .route("/api/v1/sessions/expire", post(expire))
         .route("/api/v1/config/applications", get(applications))
         .route("/api/v1/config/replicas", get(replicas))
+        .route("/api/v1/config/keys", get(keys))
         .route("/api/v1/config/contexts", get(contexts))
         .route("/api/v1/usage/load", get(usage::load))
         .route("/api/v1/usage/space", get(usage::space))
@@ -70,6 +71,12 @@ parameters!(ReplicasQuery {
     at: String,
     after: Option<String>,
     limit: Option<usize>
+});
+parameters!(KeysQuery {
+    /// The application.
+    at: String,
+    /// The active profiles, separated by commas.
+    profile: Option<String>
 });
 parameters!(ContextsQuery {
     /// The application.
@@ -255,6 +262,27 @@ async fn replicas(
     }))
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+struct KeyList<'a> {
+    keys: Vec<KeyUse<'a>>,
+}
+
+async fn keys(
+    State(gateway): State<Gateway>,
+    Caller(principal): Caller,
+    Query(query): Query<KeysQuery>,
+) -> Result<Response, ApiError> {
+    let key = view_key(&query.at, query.profile.as_deref())?;
+    let snapshot = gateway.views().read::<Applications>(&principal, "", query.blocking()).await?;
+    let report = snapshot.value.get()?;
+    check_reports_readable(&*gateway.pool().reader(&principal)?, &query.at).await?;
+    let stored = gateway.views().read::<Contexts>(&principal, &key, Blocking::NONE).await?;
+    let (_, contexts) = &stored.value;
+    Ok(gateway
+        .respond(&snapshot, ("keys", &key, stored.sequence), || KeyList { keys: report.key_uses(&query.at, contexts) }))
+}
+
 /// The view omits what the caller may not read, which would look like an application without replicas.
 async fn check_reports_readable(client: &Client, application: &str) -> Result<(), Error> {
     let root = format!("{}-status", settings::ROOT);
@@ -415,6 +443,13 @@ pub(crate) mod contract {
             "state": one_of(&["applied", "pending", "rejected"]),
             "rejected": { "items": rejection },
         }));
+        api.get::<KeysQuery>(
+            "/api/v1/config/keys",
+            "listKeyStates",
+            "List what each setting does in an application's replicas",
+        )
+        .name_parameter("at")
+        .returns_view::<KeyList<'_>>("The effective settings. The index changes with the reports of the replicas.");
         api.get::<ContextsQuery>(
             "/api/v1/config/contexts",
             "listContexts",

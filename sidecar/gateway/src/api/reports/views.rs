@@ -313,7 +313,11 @@ impl Reader for Replicas {
     }
 
     fn items(report: &SettingsReport) -> usize {
-        report.applications.len() + report.replicas.len()
+        let lists = report.reports.iter().filter_map(|report| report.unbound.as_ref());
+        let keys = lists
+            .flat_map(|all| all.keys.iter().chain(&all.unread).chain(&all.overridden).chain(all.overriding.values()));
+        let key_bytes: usize = keys.map(|key| size_of::<String>() + key.len()).sum();
+        report.applications.len() + report.replicas.len() + report.reports.len() + key_bytes / ITEM_BYTES
     }
 }
 

@@ -109,7 +109,8 @@ async function load(signal) {
   // During an outage the last data stays on the screen, and the banner shows its age. Secrets can still be hidden.
   const mustHide = mayShowSecrets && !revealsSecrets();
   mayShowSecrets = revealsSecrets();
-  if (isOutage && hash === shown.hash && !mustHide) draw();
+  // The overview is about the server itself, so it would be wrong instead of old.
+  if (isOutage && hash === shown.hash && page !== 'overview' && !mustHide) draw();
   else show({ hash, page, at: query.at ?? '', view: result.status === 'fulfilled' ? result.value : errorView(result.reason) });
   if (isDenied(lastError)) return () => sleep(RETRY_DENIED_MS);
   return (!lastError && blockingReads.find(Boolean)) || idle;
@@ -126,6 +127,7 @@ function isDenied(error) {
  */
 function errorView(error) {
   if (!(error instanceof ApiError)) reportError(error);
+  if (error instanceof ApiError && error.status === 0) return () => pageTitle('The server does not respond', describeError(error));
   if (!(error instanceof ApiError && error.isDenied)) return () => pageTitle('Cannot load this page', describeError(error));
   return () => [
     pageTitle(hasToken() && error.status === 403 ? 'Permission denied' : 'Sign in to see this page', describeError(error)),

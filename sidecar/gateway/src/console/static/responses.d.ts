@@ -25,6 +25,7 @@ export type AdminSessions = {
 };
 
 export type Application = {
+  deviating: number;
   name: string;
   pending: number;
   profiles: Array<string>;
@@ -162,6 +163,17 @@ export type JobPage = {
   jobs: Array<Job>;
   next: string | null;
   total: number;
+};
+
+export type KeyList = {
+  keys: Array<KeyUse>;
+};
+
+export type KeyUse = {
+  application: string;
+  key: string;
+  nearest: string | null;
+  states: Record<string, number>;
 };
 
 export type Lease = {
@@ -320,6 +332,7 @@ export type Released = {
 
 export type Replica = {
   application: string;
+  effect: string | null;
   host: string;
   pid: number;
   profiles: Array<string>;

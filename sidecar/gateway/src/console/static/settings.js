@@ -3,18 +3,21 @@
 import { optional } from './api.js';
 import { PAGE_SIZE, badge, emptyState, href, link, muted, name, pageTitle, pager, section, table } from './components.js';
 import { h } from './dom.js';
-import { escapeInvisible, number, plural } from './format.js';
+import { capitalize, escapeInvisible, number, plural } from './format.js';
 import { reveal, revealButton } from './secrets.js';
 import { Editor, isEditing, showValue } from './settings-editor.js';
 import { historyPage } from './settings-history.js';
 
 /**
- * @import { Application, Context, Replica, Setting, SettingsContext, View } from './types.js'
+ * @import { Application, Context, KeyUse, Replica, Setting, SettingsContext, View } from './types.js'
  * @typedef {{ replicas: Replica[], total: number }} ReplicaPage
  */
 
 /** The application whose settings all others inherit. */
 const SHARED = 'application';
+
+/** @type {Record<string, Parameters<typeof badge>[0]>} */
+const TONES = { applied: 'ok', rejected: 'error', shadowed: 'off', unused: 'off' };
 
 /** The application that is shown while the URL names none. It is kept, so that the page does not switch during an edit. */
 let defaultApplication = '';
@@ -39,12 +42,17 @@ export async function settingsPage({ query, read }) {
   const at = query.at ?? defaultApplication;
   const { profile } = query;
   const page = { at, profile, after: query.after, limit: PAGE_SIZE };
-  /** @type {[{ revision: number, settings: Setting[], next: string | null }, { contexts: SettingsContext[] }, ReplicaPage | null]} */
-  const [{ revision, settings, next }, { contexts }, replicaPage] = await Promise.all([
+  /**
+   * @type {[{ revision: number, settings: Setting[], next: string | null }, { contexts: SettingsContext[] }, ReplicaPage | null,
+   *   { keys: KeyUse[] } | null]}
+   */
+  const [{ revision, settings, next }, { contexts }, replicaPage, keyList] = await Promise.all([
     read('config', { ...page, reveal: reveal() }),
     read('config/contexts', { at, profile, reveal: reveal() }),
     optional(read('config/replicas', { at, limit: PAGE_SIZE }), 403),
+    optional(read('config/keys', { at, profile }), 403),
   ]);
+  const uses = keyList?.keys ?? [];
   const hasMasked = settings.some((setting) => setting.masked);
   /** @type {Setting[] | null} */
   const unmasked = !hasMasked ? settings : isEditing(contexts[0]) ? (await read('config', page)).settings : null;
@@ -56,14 +64,14 @@ export async function settingsPage({ query, read }) {
     const editor = new Editor(contexts[0], settings, unmasked);
     const history = h('a.button', { href: href('settings', { at, view: 'history' }) }, 'History');
     return [
-      pageTitle(verdict(at, application), 'Revision ', h('code', revision), '.'),
+      pageTitle(verdict(at, application, uses), 'Revision ', h('code', revision), '.'),
       h('div.toolbar', selectors(applications, at, profile), h('div.buttons', revealButton(canReveal), history, editor.buttons())),
       h(
         'div.panes',
         section(
           'Effective settings',
           editor.notice(),
-          settingsTable([...editor.additions(), ...settings], contexts, overridden, editor),
+          settingsTable([...editor.additions(), ...settings], contexts, overridden, uses, editor),
           editor.addForm(),
           pager('settings', { ...query, at }, next),
         ),
@@ -76,13 +84,26 @@ export async function settingsPage({ query, read }) {
 /**
  * @param {string} at
  * @param {Application | undefined} application
+ * @param {KeyUse[]} uses
  */
-function verdict(at, application) {
+function verdict(at, application, uses) {
   if (!application?.replicas) return at === SHARED ? 'Settings that all applications share' : ['Settings of ', name(at)];
-  const { replicas, rejected, pending } = application;
+  const { replicas, rejected, pending, deviating } = application;
   const of = (/** @type {number} */ count) => [`${number(count)} of ${plural(replicas, 'replica')} of `, name(at)];
   if (rejected > 0) return [of(rejected), ' rejected the current settings'];
-  return [of(replicas - pending), ' applied the current settings'];
+  // A shared setting is often meant for other applications.
+  const unused = uses.filter((use) => use.application === at && Object.keys(use.states).join() === 'unused').length;
+  const remark = unused > 0 && `; ${plural(unused, 'key is', 'keys are')} unused`;
+  return [of(replicas - pending - deviating), ' applied the current settings', remark];
+}
+
+/**
+ * @param {string} state
+ * @param {number} [count] The number of replicas in that state.
+ */
+function stateBadge(state, count) {
+  const label = state.replace('_', ' ');
+  return badge(TONES[state] ?? 'warning', count ? `${number(count)} ${label}` : capitalize(label));
 }
 
 /**
@@ -156,9 +177,10 @@ function overriddenValues(contexts) {
  * @param {Setting[]} settings
  * @param {SettingsContext[]} contexts
  * @param {ReturnType<typeof overriddenValues>} overridden
+ * @param {KeyUse[]} uses
  * @param {Editor} editor
  */
-function settingsTable(settings, contexts, overridden, editor) {
+function settingsTable(settings, contexts, overridden, uses, editor) {
   if (settings.length === 0) return h('p.muted', 'This application has no settings.');
   const value = (/** @type {Setting} */ setting) => [
     editor.field(setting) ?? h('code', showValue(setting.value ?? setting.raw)),
@@ -172,8 +194,16 @@ function settingsTable(settings, contexts, overridden, editor) {
     const context = contexts.find(({ path }) => from.startsWith(`${path}/`));
     return from ? link('nodes', from, context && contextName(context)) : muted('New');
   };
+  const keyWithStates = (/** @type {Setting} */ { key }) => {
+    const use = uses.find((one) => one.key === key);
+    return [
+      h('code', name(key)),
+      use && Object.entries(use.states).map(([state, count]) => h('small', stateBadge(state, count))),
+      use?.nearest ? h('small', 'Did you mean ', h('code', name(use.nearest)), '?') : null,
+    ];
+  };
   return table('Effective settings', settings, (setting) => setting.key, [
-    ['Key', ({ key }) => h('code', name(key))],
+    ['Key', keyWithStates],
     ['Value', value],
     ['From', origin],
   ]);
@@ -185,19 +215,15 @@ function settingsTable(settings, contexts, overridden, editor) {
  */
 function replicaList(at, page) {
   if (!page) return h('p.muted', 'You do not have permission to read the reports of replicas. Sign in with a token that does.');
+  if (page.total === 0 && at === SHARED) return h('p.muted', 'Choose an application to list its replicas.');
   if (page.total === 0)
     return h('p.muted', 'No replica reports its settings. Rust programs do so automatically, but Spring applications do not.');
-  const states = {
-    applied: () => badge('ok', 'Applied'),
-    pending: () => badge('warning', 'Pending'),
-    rejected: () => badge('error', 'Rejected'),
-  };
-  const item = (/** @type {Replica} */ { session, host, pid, profiles, state, revision, rejected }) =>
+  const item = (/** @type {Replica} */ { session, host, pid, profiles, state, effect, revision, rejected }) =>
     h(
       'li.row',
       { 'data-key': session },
       link('sessions', session, `${host}, pid ${pid}`),
-      states[state](),
+      stateBadge(effect ?? state),
       profiles.length > 0 &&
         h('small', 'Profile ', h('a', { href: href('settings', { at, profile: profiles.join(',') }) }, name(profiles.join(', ')))),
       rejected.map((rejection) => [

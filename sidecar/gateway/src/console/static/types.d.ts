@@ -14,6 +14,7 @@ export type {
   EntryJson as HistoryEntry,
   InstanceJson as Instance,
   Job,
+  KeyUse,
   LoadJson as SessionLoad,
   Lock,
   Member,
