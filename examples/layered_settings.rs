@@ -38,14 +38,13 @@ async fn main() -> anyhow::Result<()> {
     println!("without the ensemble: {} (fresh: {})", url.load(), config.freshness().is_fresh());
     ensure!(*url.load() == "postgres://db1/orders" && !config.freshness().is_fresh());
 
-    let mut changes = url.changes();
     ensemble.restart(1).await?;
     operator.retry(|| operator.set("/config/orders/db.host", "db2").into_future()).await?;
-    changes.next().await;
+    url.watch().any(async |url| url.contains("db2")).await;
     println!("after it is back:     {} (fresh: {})", url.load(), config.freshness().is_fresh());
     ensure!(*url.load() == "postgres://db2/orders");
 
-    drop((changes, url, config, operator));
+    drop((url, config, operator));
     ensemble.shutdown().await;
     Ok(())
 }

@@ -20,6 +20,8 @@ mod manual {
     mod calling_services {}
     #[doc = include_str!("../../docs/guides/failing-tasks.md")]
     mod failing_tasks {}
+    #[doc = include_str!("../../docs/guides/first-programs.md")]
+    mod first_programs {}
     #[doc = include_str!("../../docs/guides/calling-a-leader.md")]
     mod calling_a_leader {}
     #[doc = include_str!("../../docs/guides/jobs.md")]

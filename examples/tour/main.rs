@@ -146,12 +146,12 @@ async fn main() -> anyhow::Result<()> {
     let config = Config::spring(&ada).application("orders").build().await?;
     config.edit().set("db.pool.max", "10").commit().await?;
     let live = config.live::<Pool>("db.pool").validate(|pool| pool.max > 0).await?;
-    let mut changes = live.changes();
+    let mut values = live.watch();
     ensure!(live.load().max == 10, "the pool is {:?}", live.load());
     config.edit().set("db.pool.max", "0").commit().await?;
     config.edit().set("db.pool.max", "20").commit().await?;
     let newest = loop {
-        let pool = timeout(PATIENCE, changes.next()).await?.context("the change stream closed")?;
+        let pool = timeout(PATIENCE, values.next()).await?.context("the stream closed")?;
         ensure!(pool.max != 0, "an invalid value was delivered");
         if pool.max == 20 {
             break pool;
