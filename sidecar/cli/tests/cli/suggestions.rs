@@ -101,9 +101,14 @@ async fn suggested_rollback_undoes_all_rejected_edits_and_no_other() {
     }
 
     quorate("config set orders 'pool.max=${size}' size=9 --wait");
+    // That edit has left the value equal, and must stay.
+    follow(&quorate("config set orders size=invalid --wait"), 1);
+    assert!(quorate("config export orders").out.contains("${size}"));
+
+    quorate("config set orders size=8 --wait");
     quorate("config set orders size=bad --wait");
     follow(&quorate("config set orders size=worse --wait"), 1);
-    assert_eq!(quorate("config get orders size").out, "9\n");
+    assert_eq!(quorate("config get orders size").out, "8\n");
 
     quorate("config set orders pool.max=bad other=old --wait");
     quorate("config set orders other=accepted");

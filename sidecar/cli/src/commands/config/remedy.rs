@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_recipes::config::{History, HistoryEntry};
+use quorate_recipes::config::{History, HistoryEntry, KeyChange};
 use quorate_reports::shell_word;
 
 use super::rollout::Rollout;
@@ -26,7 +26,7 @@ async fn undo_commands(rollout: &Rollout<'_>, name: &str) -> Option<Vec<String>>
     let mut force = "";
     for entry in entries.iter().rev() {
         let keys: BTreeSet<_> = entry.changes.iter().map(|change| (&change.context, relaxed(&change.key))).collect();
-        match (is_rejected(rollout, entry), restored.is_disjoint(&keys)) {
+        match (is_rejected(rollout, entry)?, restored.is_disjoint(&keys)) {
             (false, true) => continue,
             (false, false) => return None,
             // A forced rollback also undoes the later edits of its keys.
@@ -44,18 +44,25 @@ async fn undo_commands(rollout: &Rollout<'_>, name: &str) -> Option<Vec<String>>
 }
 
 /// Whether an entry is the edit of the rollout, or another one that the same live values have rejected.
-fn is_rejected(rollout: &Rollout<'_>, entry: &HistoryEntry) -> bool {
+///
+/// Returns `None` if it has also changed unrelated keys. An edit that leaves a value equal does not advance its revision,
+/// so such an entry may have been accepted.
+fn is_rejected(rollout: &Rollout<'_>, entry: &HistoryEntry) -> Option<bool> {
     let Rollout { committed, scope, reports, .. } = rollout;
-    let edited = || entry.changes.iter().filter(|change| scope.contexts.contains(&change.context));
-    let rejections = reports.iter().flat_map(|report| &report.rejected);
-    let mut lasting = rejections.filter(|one| rollout.may_cause(one) && one.applied_revision < entry.revision);
-    let is_own = entry.revision == committed.revision && !committed.changes.is_empty();
-    is_own
-        || lasting.any(|rejection| {
-            // An edit of a single other key can only have had its effect through a placeholder.
-            let is_referenced = |key: &String| !rollout.names_key_of(rejection) && scope.keys == [key.as_str()];
-            edited().any(|change| rejection.covers(&change.key) || is_referenced(&change.key))
-        })
+    if entry.revision == committed.revision && !committed.changes.is_empty() {
+        return Some(true);
+    }
+    let is_affected = |change: &&KeyChange| {
+        let rejections = reports.iter().flat_map(|report| &report.rejected);
+        let mut lasting = rejections.filter(|one| one.applied_revision < entry.revision && rollout.may_cause(one));
+        // An edit of a single key outside a value can only have broken it through a placeholder.
+        let has_same_key = entry.changes.len() == 1 && scope.keys == [change.key.as_str()];
+        scope.contexts.contains(&change.context) && lasting.any(|one| has_same_key || one.covers(&change.key))
+    };
+    match entry.changes.iter().filter(is_affected).count() {
+        0 => Some(false),
+        count => (count == entry.changes.len()).then_some(true),
+    }
 }
 
 fn relaxed(key: &str) -> String {

@@ -313,7 +313,7 @@ impl<'a> Rollout<'a> {
         (is_new || self.names_key_of(rejection)) && rejection.applied_revision < *revision
     }
 
-    pub(super) fn names_key_of(&self, rejection: &Rejection) -> bool {
+    fn names_key_of(&self, rejection: &Rejection) -> bool {
         self.scope.keys.iter().any(|key| rejection.covers(key))
     }
 
