@@ -27,7 +27,7 @@ pub(crate) fn capture() {
             .with_env_filter(
                 "quorate::builder=warn,quorate::connection::closing=warn,quorate::connection::probe=warn,\
                  quorate::connection::link=warn,quorate::connection::link::serve=off,\
-                 quorate_recipes=warn,quorate_recipes::task=info",
+                 quorate_recipes=warn,quorate_recipes::config::updater=info,quorate_recipes::task=info",
             )
             .with_ansi(false)
             .with_writer(|| Writer)
@@ -35,7 +35,7 @@ pub(crate) fn capture() {
     });
 }
 
-/// The number of warnings, errors and supervisor messages that contain all of `parts`.
+/// The number of captured messages that contain all of `parts`.
 pub(crate) fn count(parts: &[&str]) -> usize {
     let log = String::from_utf8_lossy(&LOG.lock().unwrap()).into_owned();
     log.lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()

@@ -88,5 +88,5 @@ async fn report_and_log_omit_a_value_from_the_environment() {
     let expected = "cannot bind setting leak.url (from /config/leak/leak.url): invalid value (the reason is omitted \
                     because it may quote a secret from $PATH)";
     assert_eq!(rejection.await.reason, expected);
-    assert_eq!((logs::count(&["leak.url"]), logs::count(&[&secret])), (1, 0));
+    assert_eq!((logs::count(&["WARN", "leak.url"]), logs::count(&[&secret])), (1, 0));
 }

@@ -64,6 +64,6 @@ async fn shutdown_of_the_member_is_not_logged_as_a_revocation() {
 
     ensemble.shutdown().await;
 
-    quorate_testkit::wait::eventually("the reason", async || logs::count(&["this member is shutting down"]) > 0).await;
+    quorate_testkit::wait::eventually("the reason", async || logs::count(&["is shutting down; attach to"]) > 0).await;
     assert_eq!(logs::count(&["shutting down", "revoked"]), 0);
 }

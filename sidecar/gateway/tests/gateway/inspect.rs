@@ -112,8 +112,9 @@ async fn the_overview_reports_rejected_settings_and_failing_jobs() {
     assert_eq!(problems.map(|problem| &problem["at"]).collect::<Vec<_>>(), ["orders", "/jobs/export"]);
     assert_eq!(
         get(&http, "config/applications").await["applications"][1],
-        json!({ "name": "orders", "profiles": ["prod"], "replicas": 1, "pending": 0, "rejected": 1 })
+        json!({ "name": "orders", "profiles": ["prod"], "replicas": 1, "pending": 0, "rejected": 1, "deviating": 0 })
     );
+    assert_eq!(get(&http, "config/keys?at=orders&profile=prod").await["keys"][0]["states"], json!({ "rejected": 1 }));
     let contexts = &get(&http, "config/contexts?at=orders&profile=prod").await["contexts"];
     assert_eq!((&contexts[0]["profile"], &contexts[3]["application"]), (&json!("prod"), &json!("application")));
     assert_eq!(contexts[0]["settings"], json!([{ "key": "limit", "value": "5O", "overridden": false }]));
