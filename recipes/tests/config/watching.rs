@@ -35,7 +35,7 @@ async fn accepted_change_is_logged_without_its_value() {
     config.edit().set("logged-limit", "invalid").commit().await.unwrap();
     config.edit().set("logged-limit.withheld", 1).commit().await.unwrap();
     let revision = config.edit().set("logged-limit", 987_654_321).commit().await.unwrap();
-    config.edit().remove("logged-limit").commit().await.unwrap();
+    config.edit().remove("logged-limit").remove("logged-limit.withheld").commit().await.unwrap();
     config.refresh().await.unwrap();
 
     assert_eq!(logs::count(&["settings changed", "logged-limit"]), 2);
