@@ -316,13 +316,18 @@ def check_cron_job_alerts() -> None:
         ("backup.maxAgeHours=170,nameOverride=coord", "coord-backup", "QuorateBackupOverdue", 170),
         ("", "quorate-issuer", "QuorateCertificateRenewalOverdue", 32 * 24),
     ]:
-        never = {"created": "0"}
-        once = never | {"status_last_successful_time": "36000"}
-        hourly = never | {"status_last_successful_time": "0+3600"}
+        # These are the metrics on OpenShift, which drops kube_cronjob_created. The first run is due after ten hours.
+        suspended = {"info": "1"}
+        never_started = suspended | {"next_schedule_time": "36000"}
+        failing = suspended | {"next_schedule_time": "36000x9 39600+3600", "status_last_schedule_time": "_x10 36000+3600"}
+        once = failing | {"status_last_successful_time": "_x11 36000"}
+        hourly = failing | {"status_last_successful_time": "_x11 36000+3600"}
         tests = [
-            cron_job_test(cron_job, never, {hours: [], hours + 2: [alert], hours + 50: [alert]}),
+            cron_job_test(cron_job, suspended, {2: [alert]}),
+            cron_job_test(cron_job, never_started, {10: [], 11: [alert]}),
+            cron_job_test(cron_job, failing, {10: [], 11: [alert], hours + 50: [alert]}),
             cron_job_test(cron_job, once, {hours + 10: [], hours + 12: [alert]}),
-            cron_job_test(cron_job, hourly, {hours + 50: []}),
+            cron_job_test(cron_job, hourly, {10: [], 11: [], hours + 50: []}),
             cron_job_test(cron_job, {}, {0: [], 2: ["QuorateCronJobMetricsMissing"]}),
         ]
         run_rule_tests([groups(f"{FEATURES},{values}")[cron_job]], "1h", tests)
@@ -332,7 +337,7 @@ def check_cron_job_alerts() -> None:
 
 def cron_job_test(cron_job: str, metrics: dict[str, str], alerts_by_hour: dict[int, list[str]]) -> Document:
     """A test for promtool, in which healthy CronJobs of other releases must not hide a failure."""
-    healthy = {"created": "0", "status_last_successful_time": "0+3600"}
+    healthy = {"info": "1", "next_schedule_time": "3600+3600", "status_last_successful_time": "0+3600"}
     series = [
         {"series": f'kube_cronjob_{metric}{{namespace="{namespace}",cronjob="{name}"}}', "values": f"{values}x1000"}
         for namespace, name, exported in [(NAMESPACE, cron_job, metrics), ("test", cron_job, healthy), (NAMESPACE, "other", healthy)]

@@ -6,18 +6,21 @@
 name: {{ $cronJob }}
 rules:
   - alert: {{ index . 2 }}
-    # Until the first success, the age counts from the CronJob's creation.
+    # The last clause exempts a CronJob whose first run is not due yet, and the delay lets that run finish.
+    # Its age is unknown, because OpenShift drops kube_cronjob_created.
     expr: >-
-      time() - (max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{{ $selector }})
-      or max by (namespace, cronjob) (kube_cronjob_created{{ $selector }})) > {{ last . }} * 3600
-    for: 5m
+      max by (namespace, cronjob) (kube_cronjob_info{{ $selector }})
+      unless on (namespace, cronjob) time() - kube_cronjob_status_last_successful_time{{ $selector }} <= {{ last . }} * 3600
+      unless on (namespace, cronjob) (kube_cronjob_next_schedule_time{{ $selector }} > time()
+      unless kube_cronjob_status_last_schedule_time{{ $selector }})
+    for: 15m
     labels: { severity: warning, job: {{ $namespace }}/{{ $name }} }
     annotations:
       summary: >-
-        CronJob {{ $namespace }}/{{ $cronJob }} has not succeeded for {{ last . }} hours. Check the logs and events of its
+        CronJob {{ $namespace }}/{{ $cronJob }} has not succeeded in the last {{ last . }} hours. Check the logs and events of its
         last Job, and run it again with `kubectl create job --from`.
   - alert: QuorateCronJobMetricsMissing
-    expr: absent(kube_cronjob_created{{ $selector }})
+    expr: absent(kube_cronjob_info{{ $selector }})
     for: 1h
     labels: { severity: warning, job: {{ $namespace }}/{{ $name }}, cronjob: {{ $cronJob }} }
     annotations:
