@@ -125,6 +125,7 @@ def check() -> None:
     check_authority_is_never_rendered()
     check_clients()
     check_lock_ttl()
+    check_lock_warnings()
     check_backup_identity()
     check_older_kubernetes()
     check_alert_tests()
@@ -248,10 +249,35 @@ def check_clients() -> None:
 
 
 def check_lock_ttl() -> None:
-    for values, expected in {"": "40000", "http.lockTtlSeconds=null": "40000", "http.lockTtlSeconds=15": "15000"}.items():
+    for values, expected in {
+        "": "40000",
+        "http.lockTtlSeconds=null": "40000",
+        "http.lockTtlSeconds=15": "15000",
+        # Without a socket, observers still keep their data. Without observers, member 1 keeps the locks on its volume.
+        "tls.only=true": "40000",
+        "observers.enabled=false,openShift=true": "40000",
+        "observers.hostPath=": "10000",
+        "openShift=true": "10000",
+        "openShift=true,http.lockTtlSeconds=40": "40000",
+    }.items():
         settings = find(render(f"clients[0].namespace=shop,{values}"), "ConfigMap", "quorate-client")["data"]
         assert settings["QUORATE_LOCK_TTL_MS"] == expected, values
-    say("clients get a default TTL, also with the values of 0.6.0")
+    say("clients get the longer default TTL only if their locks can outlast a pod")
+
+
+def check_lock_warnings() -> None:
+    loss = "Observers lose their HTTP locks"
+    long_ttl = "blocks the next holder for up to 40 s"
+    for values, expected in {
+        "http.lockTtlSeconds=40": [],
+        "observers.enabled=false,openShift=true": [],
+        "observers.hostPath=": [loss],
+        "openShift=true,http.lockTtlSeconds=40": [loss, long_ttl],
+    }.items():
+        printed = output(BIN / "helm", "install", "quorate", CHART, "--dry-run=client", f"--set=clients[0].namespace=shop,{values}")
+        notes = printed.partition("\nNOTES:\n")[2]
+        assert [warning for warning in [loss, long_ttl] if warning in notes] == expected, values
+    say("the notes warn if an upgrade loses HTTP locks")
 
 
 def check_backup_identity() -> None:

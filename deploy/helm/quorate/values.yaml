@@ -102,7 +102,9 @@ http:
   checkNetworks: []
   # The default TTL of the HTTP locks of `clients`. Three fifths of it must cover the replacement of an observer, and a
   # dead holder blocks its lock for this long. Servers clamp it to their range of session timeouts, 4 to 40 s by default.
-  lockTtlSeconds: 40
+  # Defaults to 40, or to 10 if the observers have no host path, because their locks are then lost with any TTL.
+  # Restart the clients after a change.
+  lockTtlSeconds: null
 
 # DNS for registered services, on port 7701 and behind the Service NAME-dns. Queries are not authenticated.
 dns:
