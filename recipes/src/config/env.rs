@@ -20,6 +20,9 @@ use super::{
 ///
 /// Kubernetes injects variables for each Service, such as `ORDERS_PORT=tcp://10.0.0.1:80` for the Service `orders`.
 /// These are ignored, but `ORDERS_PORT=8080` is a setting.
+///
+/// To set a key that no other source has, write the name of a nested struct as one word: `DB_READPOOL_MAX_SIZE` for
+/// `read_pool.max_size` in the struct at `db`.
 #[derive(Clone)]
 pub struct Env {
     variables: Vec<Variable>,

@@ -60,6 +60,36 @@
 //!
 //! **Limits.** Values are not encrypted, so do not store secrets in them. There is no per-user targeting as in a
 //! feature flag service.
+//!
+//! # Files
+//!
+//! Files follow Spring Boot's rules, including profile expressions such as `prod & !eu`, and `#---` between the
+//! documents of a properties file. Files are read once, at startup, and an error names the file and the line. They can
+//! be UTF-8, or UTF-16 with a byte-order mark. In a properties file, quotes are part of the value, as in Java.
+//!
+//! # Binding
+//!
+//! An empty value is an empty string or an empty list. For other types it counts as not set, so an `Option` is `None`
+//! and a field with `#[serde(default)]` has its default. It still overrides a value from a context with lower
+//! precedence.
+//!
+//! Serde does not reveal the field types of `#[serde(flatten)]` structs and untagged enums, so their fields receive
+//! strings.
+//!
+//! If two nodes of one context set the same key, the lower-case spelling with hyphens wins, as in Spring, and a warning
+//! names both nodes. A setting that an ACL hides from the start counts as not set, and a warning names its node. If
+//! placeholders form a cycle, binding the affected values is an error. A node with a YAML or JSON document can be read
+//! as a `String`.
+//!
+//! # Reports
+//!
+//! Reports, errors and logs never quote a value from the environment, a file or the defaults, even through a
+//! placeholder. They also omit the message of a custom deserializer or a `validate` check that reads such a value,
+//! unless the check returns a fixed `&'static str`. Keys and the names of variables are not treated as secret. Return
+//! errors instead of panicking, because Rust prints a panic's message.
+//!
+//! A report is an ephemeral node, so it can delay a member's shutdown. Settings work without the permission to write
+//! it.
 
 mod bind;
 mod builder;
