@@ -90,6 +90,24 @@
 //!
 //! A report is an ephemeral node, so it can delay a member's shutdown. Settings work without the permission to write
 //! it.
+//!
+//! # Differences from the syntax of Spring Boot
+//!
+//! | Case | Spring | Quorate |
+//! |---|---|---|
+//! | `10MB` for a 64-bit integer | Rejected; requires `DataSize` | Accepted, in bytes |
+//! | A negative duration, or Java's floating-point syntax such as `1.5f` | Accepted | Rejected |
+//! | A list whose first index is not 0 | Accepted | Rejected |
+//! | Whitespace around a duration | Rejected | Ignored |
+//! | An empty value for a number or boolean with a default | Rejected for primitive types | Uses the default |
+//! | Only whitespace for a number, duration or list | Rejected, or a list of one empty string | Treated as empty |
+//! | An empty element in a list of numbers, such as `1,,2` | A `null` element | Rejected |
+//! | A JSON array or YAML sequence for a list | Split at commas | Rejected |
+//! | `${db.maxSize}` or `${db.max_size}` | Matches only that spelling | Matches any, unless it is all upper case |
+//! | System properties in placeholders | Resolved | Unresolved, or replaced by their default |
+//! | A map key such as `é`, without brackets | Characters outside of ASCII are dropped | Kept |
+//! | A YAML number such as `0644` | Octal | Rejected as ambiguous |
+//! | The encoding of a properties file | Latin-1 | UTF-8, or Latin-1 if the file is not valid UTF-8 |
 
 mod bind;
 mod builder;

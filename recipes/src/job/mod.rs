@@ -144,6 +144,16 @@ struct Settings {
 struct Clock(Arc<dyn Fn() -> SystemTime + Send + Sync>);
 
 /// Configures a [`Job`]. Created by [`Job::builder`].
+///
+/// # Differences from Spring's cron syntax
+///
+/// Spring rejects five fields, seven fields with a year, and syntax such as `5#L`. Here, they have crontab's meaning: a
+/// day must match either day field, and Monday is 1.
+///
+/// `L-28` to `L-31` skip a month that is too short, whereas Spring stops advancing.
+///
+/// `L-32` and above, `MON#6` and above, and a zone id such as `PST` that is not an IANA name are rejected, although
+/// Spring accepts them. So is a malformed offset such as `GMT+25`, which means GMT in Spring.
 #[derive(Debug)]
 #[must_use = "call `build` to create the job"]
 pub struct JobBuilder {
