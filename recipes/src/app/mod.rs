@@ -101,6 +101,10 @@
 //!
 //! To start without the ensemble, also create the client with `build()`, and set `App::ready_offline_after` so that the
 //! readiness probe passes before the service has registered.
+//!
+//! To receive calls as the leader or the owner of a partition, give the election or the partitions a `role`, run them
+//! in an `App`, and use `Roles::of(&client)`. Respond to `RoleError::NotHeld` with 421 and the header
+//! `RoleError::HEADER` yourself, unless the request has already had an effect.
 
 mod check;
 mod connectivity;

@@ -40,6 +40,23 @@
 //!
 //! Each attempt runs in a `tracing` span named `quorate.call`, which `tracing-opentelemetry` exports as a client span.
 //! With the `otel` feature, the attempt also sends its trace context, by default in the W3C `traceparent` header.
+//!
+//! # Without the starter
+//!
+//! To call several services, collect their balancers into one `HttpServices` middleware. Set a timeout on each request,
+//! because there is no default. It covers all attempts together, whereas a timeout on the reqwest client or tonic's
+//! `Endpoint` covers each attempt.
+//!
+//! For TLS, enable the feature of reqwest or tonic, and configure the client or the endpoint. For other protocols, call
+//! `balancer.pick()` or `pick_target`, and report the result with `success()` or `failure()`.
+//!
+//! `NO_PROXY=orders` does not bypass a proxy. List the addresses of the instances, or pass a client without a proxy to
+//! `.http().client(direct)`. Health probes always connect directly.
+//!
+//! The `otel` feature sends the trace context, if your program uses version 0.33 of the `opentelemetry` crate. Calls
+//! use its global propagator, or else the W3C `traceparent` header.
+//!
+//! A view needs about 1 KiB per instance, and `.filter` restricts it. `quorate_recipes::discovery` has the strategies.
 
 #[doc(hidden)]
 mod attempts;
