@@ -154,6 +154,31 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 /// development; it keeps trying to reach its own kind, so restart clients when you switch. **It cannot know of a real
 /// sidecar that is down and that it has never met.** It then takes the port, and the sidecar cannot start until you
 /// stop the service.
+///
+/// # A member for production
+///
+/// The member has its own threads, so blocked application code does not affect it. It starts before the wiring, and the
+/// service waits without a limit until it has caught up. A replica that waits logs the next step every 10 s. Without a
+/// client certificate or `tls-only`, a replica reaches its member through a private socket in the temporary directory.
+///
+/// After a fatal error of the member, such as a failed or full disk, the process exits immediately, with the message
+/// and the exit code of `quorate serve`. The log names flags, which are keys below `quorate.member`. If the data
+/// directory is damaged, the member quarantines it and gets its data from the others. Crash detection does not apply,
+/// because it needs a member that outlives the process.
+///
+/// A replica that is new in `quorate.member.ensemble` is not ready until you run `quorate member add`, and logs that
+/// command. To make a removed replica a member again, add it, and restart it with an empty data directory.
+///
+/// A replica whose data directory belongs to a member does not become a client just because the list omits it, for
+/// example after a rollback or a new host name. Otherwise, it would be ready while the ensemble lacks its vote, and the
+/// rollout would stop the next member. Its service does not start, and the log names the missing command. Its member
+/// keeps running, and the service starts as soon as you remove that member. With a data directory but no list, the
+/// process exits instead.
+///
+/// A client that knows only the replicas loses its locks when the ensemble moves to separate members, unless it follows
+/// the membership, and cannot start again. A service stays ready meanwhile, and calls the instances that it last knew.
+/// If none of them fits, the error says that its list is stale. A replica that was down during that move, or has lost
+/// its disk since, does not serve until it is deployed without `quorate.member`.
 #[must_use = "the service does not start until you call `main` or `run`"]
 pub struct Starter {
     sources: Sources,
