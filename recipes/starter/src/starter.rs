@@ -179,6 +179,55 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 /// the membership, and cannot start again. A service stays ready meanwhile, and calls the instances that it last knew.
 /// If none of them fits, the error says that its list is stale. A replica that was down during that move, or has lost
 /// its disk since, does not serve until it is deployed without `quorate.member`.
+///
+/// # Imports of settings
+///
+/// The start fails if a location is missing, unless it has the prefix `optional:`. As in Spring, an optional location
+/// is also skipped if it has a placeholder without a value, an unknown extension or prefix, or a directory that cannot
+/// be read. So is an unreadable file of an optional `configtree:`. A warning names what exists but was skipped. Invalid
+/// content still fails the start.
+///
+/// `optional:zookeeper:` makes `defaults` the default of `quorate.start-offline`. It also skips a context that the
+/// service may not read, logs a warning with the missing grant, and reads the context once it is granted. Rejected
+/// credentials still fail the start.
+///
+/// With `zookeeper:` in `application.yml`, as in Spring, the contexts of a profile override `application-prod.yml`,
+/// which overrides the contexts without a profile. The service still connects to `quorate.endpoint`. Without that
+/// import, all contexts override all files.
+///
+/// Like Spring, the starter resolves that import first, so it ignores `spring.cloud.zookeeper.config.*` in
+/// `application-prod.yml`, with a warning. Set these keys in `application.yml` or in the environment.
+///
+/// # Invalid settings
+///
+/// A running service keeps the previous value after an invalid change, and reports the rejection. Correct it before the
+/// next start. An invalid log level in the ensemble does not fail the start; the service warns, and keeps all previous
+/// levels. The service also warns of a local key in the ensemble, of a change that needs a restart, and of a `grace` or
+/// a lock's `run-within` above the shutdown timeout. The service warns of `quorate.tls.*` without an `https://`
+/// endpoint, and of a session timeout below one second.
+///
+/// Nothing replaces a Maven property such as `@name@`. It fails the start in the starter's keys and in unquoted YAML,
+/// and otherwise logs a warning.
+///
+/// # Ports
+///
+/// The management port opens before the client connects, and the service's port after the wiring function and the
+/// migrations. SIGTERM or Ctrl-C during the startup lets a started migration or the work of `Locks::run` finish, and
+/// then stops the process within five seconds. A second signal always exits immediately.
+///
+/// At its limit, a port admits new callers by closing the connections that have had no request for a second. It does
+/// not interrupt a response. The management port has the same timeouts, a limit of a sixteenth of the open file limit,
+/// and closes idle connections after 40 ms at that limit. An HTTP/2 connection has no limit on concurrent calls, and
+/// stays open while it responds to pings within 20 s. Handlers have no time limit, so add a layer to the router if you
+/// need one. WebSockets do not count toward the limit.
+///
+/// # Proxies
+///
+/// Calls to the services that the wiring declares ignore `HTTP_PROXY`, except after a redirect to a host that is not
+/// one of their instances. If that host uses plaintext, the proxy receives no credentials.
+///
+/// A request for a service that is not declared goes to DNS or the proxy, like that for any other host. If the name has
+/// no dot and the lookup fails, the error suggests declaring it.
 #[must_use = "the service does not start until you call `main` or `run`"]
 pub struct Starter {
     sources: Sources,
