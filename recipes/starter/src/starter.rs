@@ -215,6 +215,8 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 /// migrations. SIGTERM or Ctrl-C during the startup lets a started migration or the work of `Locks::run` finish, and
 /// then stops the process within five seconds. A second signal always exits immediately.
 ///
+/// The keys below `server.tomcat` set the connection limit and the timeouts of the port of the service.
+///
 /// At its limit, a port admits new callers by closing the connections that have had no request for a second. It does
 /// not interrupt a response. The management port has the same timeouts, a limit of a sixteenth of the open file limit,
 /// and closes idle connections after 40 ms at that limit. An HTTP/2 connection has no limit on concurrent calls, and
