@@ -553,18 +553,18 @@ tests:
           - exp_labels: { severity: warning, job: q, area: services }
             exp_annotations:
               summary: >-
-                The services of applications that use q have a problem. Run `quorate check` for the details and the next
-                step.
+                The services of applications that use q have a problem, or could not all be checked. Run
+                `quorate check` for the details and the next step.
           - exp_labels: { severity: warning, job: q, area: locks }
             exp_annotations:
               summary: >-
-                The locks of applications that use q have a problem. Run `quorate check` for the details and the next
-                step.
+                The locks of applications that use q have a problem, or could not all be checked. Run
+                `quorate check` for the details and the next step.
           - exp_labels: { severity: warning, job: q, area: jobs }
             exp_annotations:
               summary: >-
-                The jobs of applications that use q have a problem. Run `quorate check` for the details and the next
-                step.
+                The jobs of applications that use q have a problem, or could not all be checked. Run
+                `quorate check` for the details and the next step.
       - { alertname: QuorateApplicationProblem, eval_time: 2h30m, exp_alerts: *ApplicationProblem }
 
   - name: a stuck lock that outlasts a leader change and is released, one incomplete check, and a problem in another area
@@ -586,8 +586,8 @@ tests:
           - exp_labels: { severity: warning, job: q }
             exp_annotations:
               summary: >-
-                A lock in q is stuck and keeps callers out. Run `quorate check` for its holder and the command that
-                forces a release.
+                A lock in q is stuck, or the locks could not all be checked. Run `quorate check` for the holder and the
+                command that forces a release.
       - { alertname: QuorateLockStuck, eval_time: 10m, exp_alerts: *LockStuck }
       - { alertname: QuorateLockStuck, eval_time: 2h10m, exp_alerts: *LockStuck }
       - { alertname: QuorateLockStuck, eval_time: 2h13m, exp_alerts: [] }

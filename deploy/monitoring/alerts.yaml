@@ -219,15 +219,16 @@ groups:
             `quorate status` against an observer, and check its network and --join addresses.
 
       - alert: QuorateLockStuck
-        # The range bridges a leader change. The delay outlasts one incomplete check, which also counts as a problem.
+        # The range bridges a leader change. A failed or incomplete check also counts as a problem.
+        # With the range and the delay, a problem that lasts just over a minute fires the alert three minutes after it began.
         expr: max by (job) (max_over_time(quorate_check_problems{area="locks"}[2m])) > 0
         for: 3m
         labels:
           severity: warning
         annotations:
           summary: >-
-            A lock in {{ $labels.job }} is stuck and keeps callers out. Run `quorate check` for its holder and the
-            command that forces a release.
+            A lock in {{ $labels.job }} is stuck, or the locks could not all be checked. Run `quorate check` for the
+            holder and the command that forces a release.
 
       - alert: QuorateApplicationProblem
         # Only the leader exports the gauge, so the range bridges a leader change. The delay outlasts a deployment.
@@ -237,5 +238,5 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            The {{ $labels.area }} of applications that use {{ $labels.job }} have a problem. Run `quorate check` for
-            the details and the next step.
+            The {{ $labels.area }} of applications that use {{ $labels.job }} have a problem, or could not all be
+            checked. Run `quorate check` for the details and the next step.
