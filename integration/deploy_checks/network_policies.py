@@ -4,7 +4,7 @@ import json
 import re
 
 from . import chart
-from .tools import BIN, MANUAL, Document, output, say
+from .tools import BIN, DEPLOY, Document, output, say
 
 APPLICATION_NAMESPACE = "shop"
 
@@ -16,7 +16,7 @@ def admits(policy: Document, namespace: str, port: int) -> bool:
 
 
 def check() -> None:
-    values = chart.parse(re.findall(r"```yaml\n(networkPolicy:.*?)```", MANUAL, re.DOTALL)[0])[0]
+    values = chart.parse(re.findall(r"```yaml\n(networkPolicy:.*?)```", (DEPLOY / "README.md").read_text(), re.DOTALL)[0])[0]
     options = ["--set=observers.enabled=true", f"--set-json={json.dumps(values)}"]
     documents = chart.parse(output(BIN / "helm", "template", "quorate", chart.CHART, *options))
     for name in ["quorate", "quorate-observer"]:

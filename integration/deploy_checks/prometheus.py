@@ -32,7 +32,7 @@ def scaled_rules() -> Document:
 def documented_job(page: Path, name: str) -> Document:
     """The page's scrape job, with its targets in a file."""
     blocks = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page.read_text(), re.DOTALL))
-    jobs: list[Document] = [job for block in blocks for job in block["scrape_configs"] if job["job_name"] == name]
+    jobs: list[Document] = [job for block in blocks for job in block.get("scrape_configs", []) if job["job_name"] == name]
     assert jobs, f"{page} has no scrape job {name}"
     del jobs[0]["static_configs"]
     return jobs[0] | {"file_sd_configs": [{"files": [f"{name}.json"], "refresh_interval": "1s"}]}

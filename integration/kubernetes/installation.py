@@ -52,6 +52,7 @@ class Installation:
     def check_out(self, source: Path) -> None:
         """Gives the operator a version of deploy/ and of the manual. The CPU requests are lower, to fit on one machine."""
         self.manual = Manual(source)
+        self.deploy_readme = Manual(source, "../../deploy/README.md")
         self.deploy = self.home / "deploy"
         shutil.rmtree(self.deploy, ignore_errors=True)
         shutil.copytree(source / "deploy", self.deploy)
@@ -125,8 +126,8 @@ class Installation:
         file = Path(self.sh("realpath values.yaml").strip())
         file.write_text(yaml.safe_dump(merge(yaml.safe_load(file.read_text()), values)))
 
-    def documented_values(self, heading: str, containing: str = "") -> Document:
-        values: Document = yaml.safe_load(self.localize(self.manual.block(heading, containing, "yaml")))
+    def documented_values(self, heading: str, containing: str = "", page: Manual | None = None) -> Document:
+        values: Document = yaml.safe_load(self.localize((page or self.manual).block(heading, containing, "yaml")))
         return values
 
     def upgrade(self, values: Document | None = None, options: str = "") -> str:

@@ -10,15 +10,18 @@ image:
 
 # The service accounts that may connect, each with its own identity. Their namespaces must exist, and get the
 # ConfigMaps NAME-client and NAME-ca. See docs/operations/kubernetes.md#connect-a-service.
+# You must be allowed to create ConfigMaps and Roles there. Remove an entry before you delete its namespace.
+# Two ensembles can serve one namespace only if their releases have different names.
 clients: []
 #  - namespace: shop
 #    # Defaults to all service accounts of the namespace.
 #    serviceAccount: shop
 #    # Whether the namespace's pods mount the observers' socket. Defaults to true if its Pod Security level allows that.
+#    # Set it to false if another policy forbids hostPath volumes, or if Helm cannot read the level, as in Argo CD.
 #    socket: false
 
 # Omits the default user and group ids and the hostPath volumes, which OpenShift's restricted constraint rejects.
-# Defaults to true for a new installation on a cluster with the API security.openshift.io/v1.
+# Defaults to true for a new installation on a cluster with the API security.openshift.io/v1. Ids that you set still apply.
 openShift: null
 
 clusterDomain: cluster.local
@@ -28,6 +31,7 @@ listenHost: "[::]"
 
 members:
   # The number of members that bootstrap the ensemble: 1, 3, 5 or 7.
+  # The first start needs all of them. See docs/operations/deploying.md#prevent-an-accidental-bootstrap.
   initial: 3
   # The number of pods. Defaults to `initial`. Additional pods wait for `quorate member add`.
   replicas: null
@@ -48,6 +52,8 @@ members:
   priorityClassName: ""
   # Marks a member that has lost contact with the quorum as not ready, so that the PodDisruptionBudget counts it as
   # unavailable. The Service NAME then has no endpoints during a quorum loss, even for reads.
+  # NAME-dns then routes to every member, even one that is down.
+  # Prefer it if nodes are drained automatically and HTTP clients use observers.
   readinessNeedsQuorum: false
   # What stops a rollout while a member is down. `policy` installs a ValidatingAdmissionPolicy, which needs Kubernetes
   # 1.30 and a cluster administrator. `helm` only makes `helm upgrade` fail. `none` lets the rollout stop a second member.
@@ -58,6 +64,8 @@ members:
 
 observers:
   # Runs an observer on every node, behind the Service NAME-local. Defaults to true if `clients` has an entry.
+  # With false, clients use the members, and HTTP clients depend on member 1. `--reuse-values` or a copied values file
+  # can carry over a false, which an entry in `clients` does not override.
   enabled: null
   # Renders an example Deployment with an observer in its pod. Use it with `helm template`.
   sidecarExample: false
@@ -77,10 +85,15 @@ observers:
 
 tls:
   # `authority` uses the built-in CA in the Secret NAME-authority. `cert-manager` requests certificates from `issuerRef`.
+  # Their common names are NAME-member, NAME-observer, NAME-prometheus and NAME-backup. Observers cannot be relays with
+  # a shared cert-manager certificate, which limits them to 100 per member.
   source: authority
   # With `authority`, Jobs create the Secrets that are missing, and renew those that they have created.
+  # They run every month and at each `helm upgrade`. With `monitoring`, QuorateCertificateRenewalOverdue fires if the
+  # first monthly run fails, or if none has succeeded for 32 days.
   createSecrets: true
   # Allows creating NAME-authority although members' volumes exist. Every client then needs the new CA.
+  # Otherwise, the Job fails if that Secret is lost. Restore the Secret, or set this for one upgrade.
   allowNewAuthority: false
   # An issuer that fills in ca.crt, such as a CA or Vault issuer. Sidecars in other namespaces need a ClusterIssuer.
   issuerRef:
@@ -90,6 +103,7 @@ tls:
   # Additional DNS names for the members' certificates.
   extraNames: []
   # Rejects plaintext from inside the pod too, including `kubectl exec` and `kubectl port-forward`.
+  # The observers then have no socket.
   only: false
 
 # The identities that have all permissions.
@@ -103,16 +117,19 @@ http:
   # The default TTL of the HTTP locks of `clients`. Three fifths of it must cover the replacement of an observer, and a
   # dead holder blocks its lock for this long. Servers clamp it to their range of session timeouts, 4 to 40 s by default.
   # Defaults to 40, or to 10 if the observers have no host path, because their locks are then lost with any TTL.
-  # Restart the clients after a change.
+  # The Python and Node.js libraries read it from QUORATE_LOCK_TTL_MS, and other HTTP clients should send that variable
+  # as `ttl_ms`. Restart the clients after a change.
   lockTtlSeconds: null
 
 # DNS for registered services, on port 7701 and behind the Service NAME-dns. Queries are not authenticated.
+# Configure the cluster's resolver to forward `domain` to that Service.
 dns:
   enabled: false
   domain: quorate.internal
   # The networks that may send queries, usually the pod network. Required.
   allow: []
   # A Secret whose key `token` holds the access token with which DNS reads services under an access policy.
+  # Without it, grant read access to `local`. See docs/operations/security.md#the-dns-port.
   tokenSecret: ""
 
 networkPolicy:
@@ -127,10 +144,13 @@ monitoring:
   labels: {}
   interval: 15s
 
+# The members get the CronJob's identity in --backup-clients, which allows backups under any access policy without an
+# operator's rights.
 backup:
   enabled: false
   schedule: "17 3 * * *"
-  # With `monitoring`, an alert fires if the last successful backup is older. Keep it above the schedule's longest interval.
+  # With `monitoring`, QuorateBackupOverdue fires if the last successful backup is older, or if the first one fails.
+  # Keep it above the schedule's longest interval.
   maxAgeHours: 26
   # An existing PersistentVolumeClaim. The chart does not own it, so backups outlive the release. Required.
   claimName: ""
@@ -138,7 +158,12 @@ backup:
   keep: 14
   # An image with a POSIX shell, which deletes the older backups.
   pruneImage: busybox:1.37
-  # Also accepts the keys under "Pod settings" below.
+  # Also accepts the keys under "Pod settings" below. extraContainers start after the backup has been saved, and must
+  # exit, so add a long-running one to extraInitContainers with `restartPolicy: Always`.
+  # extraContainers:
+  #   - name: upload
+  #     image: registry.example.com/upload
+  #     volumeMounts: [{ name: backups, mountPath: /backups }]
 
 # Renders a Job that works on the volume of one stopped member. Use it with `helm template`.
 recovery:
@@ -162,8 +187,10 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Pod settings. These apply to every pod, and `members`, `observers`, `backup`, `recovery` and `jobs` can override them.
-# Those sections also accept extraContainers, extraInitContainers, extraVolumes and extraVolumeMounts.
+# Pod settings. These apply to every pod, and `members`, `observers`, `backup`, `recovery` and `jobs` can override them
+# key by key. The sidecar example uses those of `observers`, and the recovery Job inherits the members' security contexts.
+# Those sections also accept extraContainers, extraInitContainers, extraVolumes and extraVolumeMounts. The mounts are
+# added to the container that runs `quorate`.
 # The pods opt out of Istio and Linkerd unless these opt in. See docs/operations/kubernetes.md#service-meshes.
 podLabels: {}
 podAnnotations: {}
@@ -172,5 +199,6 @@ serviceAccountName: ""
 automountServiceAccountToken: null
 # Each field replaces the chart's default, and null removes it. By default, containers run as user and group 65532, which
 # is also the fsGroup, and meet the restricted Pod Security level.
+# A null has no effect in a parent chart's values. If you change the user of existing members, change fsGroup too.
 podSecurityContext: {}
 securityContext: {}

@@ -64,14 +64,14 @@ def restricted(site: Installation) -> None:
     site.create_namespace()
     site.members.restrict()
     site.shop.restrict()
-    site.install(site.documented_values("Connect a service", "clients:") | site.documented_values("Sidecar"))
+    site.install(site.documented_values("Connect a service", "clients:") | site.documented_values("Sidecar", page=site.deploy_readme))
     assert "Succeeded" in site.follow("Install", "helm test")
     site.become_operator()
     load = Load(site, documented_connection(site, socket=False))
     load.start(["holder-rust", "holder-http"], replicas=1)
     say("services connect without the socket")
 
-    preparation, command, rest = site.manual.block("Sidecar").partition("kubectl -n shop apply")
+    preparation, command, rest = site.deploy_readme.block("Sidecar").partition("kubectl -n shop apply")
     site.operator(preparation)
     file = site.home / "web.yaml"
     deployment = yaml.safe_load(file.read_text())

@@ -67,7 +67,7 @@ def authority(site: Installation) -> None:
 
     jobs = "job -l app.kubernetes.io/name=quorate-authority"
     site.sh(f"kubectl delete {jobs}")
-    site.follow("Without Helm", "helm template")
+    site.sh(site.deploy_readme.block("Without Helm", "helm template"))
     site.sh(f"kubectl wait --for=condition=complete --timeout=2m {jobs}")
     require_unchanged("helm template")
     with site.members.keep_down("quorate-1"):
@@ -78,7 +78,7 @@ def authority(site: Installation) -> None:
 def create_own_secrets(site: Installation) -> None:
     site.create_namespace()
     site.provide_command()
-    site.follow("Secrets", "quorate tls init")
+    site.sh(site.deploy_readme.block("Provide your own Secrets"))
 
 
 def own_secrets(site: Installation) -> None:
@@ -98,7 +98,7 @@ def helm_template(site: Installation) -> None:
     """A first installation from `helm template`, as with Argo CD. Prometheus can scrape it."""
     site.create_namespace()
     site.prepare(site.documented_values("Connect a service", "clients:"))
-    site.follow("Without Helm", "helm template")
+    site.sh(site.deploy_readme.block("Without Helm", "helm template"))
     site.members.wait_for(MEMBERS, OBSERVERS)
     run_command(site.shop, Load(site, documented_connection(site)).connection, "ls", "/")
     site.set_values(WITH_MONITORING)
@@ -175,7 +175,7 @@ def plain_manifests(site: Installation) -> None:
         cd ../..
     """)
     site.rename_policy("kubernetes/rollout-guard.yaml")
-    site.follow("Without Helm", "apply -k")
+    site.sh(site.deploy_readme.block("Without Helm", "apply -k"))
     assert site.members.get(MEMBERS)["spec"]["podManagementPolicy"] == "OrderedReady"
     eventually("all members are ready", lambda: len(site.members.ready("quorate")) == 3, within=240)
     site.members.wait_for(OBSERVERS)
