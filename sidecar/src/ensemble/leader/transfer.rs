@@ -150,7 +150,7 @@ impl LeadershipTransfer {
     }
 
     /// Holds new proposals, and resolves when a member has the whole log, or with `None` if Raft has stopped.
-    async fn hold_until_matched(&self, member: MemberId) -> Option<()> {
+    pub(crate) async fn hold_until_matched(&self, member: MemberId) -> Option<()> {
         self.leader.hold(self.time_limit()).await;
         // The metrics may not show the last entry yet, and a successor that lacks it rejects the transfer.
         let submitted = self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index)).await.ok()?;

@@ -54,6 +54,8 @@ async fn requested_transfer_waits_for_an_election_on_slow_disks() {
     let target = cluster.followers(leader)[0];
     let ensemble = &cluster.member(leader).ensemble;
     let transfer = &ensemble.voter().unwrap().hand_over;
+    // A new ensemble still writes entries of its own. A target that is slow to store them is refused before any election.
+    transfer.hold_until_matched(MemberId(target)).await.unwrap();
     let slow = HungDisks([1, 2, 3].map(|member| log_write(&cluster, member)).into());
     // Two consecutive writes of a vote then take longer than the leader holds back proposals.
     let delay = format!("sleep({})", (transfer.timing.contact_lost() * 5 / 4).as_millis());
