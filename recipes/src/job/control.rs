@@ -235,7 +235,7 @@ impl JobControl {
     ///
     /// If the clocks of a replica and the ensemble's leader are an hour ahead, as on one host with an embedded member,
     /// the job runs its due times an hour early. After you correct the clocks, it does not repeat them, so it stops for
-    /// an hour. The leader's clock alone has that effect on a job that is created or resumed meanwhile.
+    /// an hour.
     ///
     /// While the job is more than a minute ahead and would lose a due time by waiting, its replicas log
     /// `job waits for a time in the future`, and `quorate check` and `quorate job show` report it as `overdue`. A daily

@@ -112,6 +112,9 @@ impl Settings {
         let now = ensemble_time.min(self.now());
         // Read after the time, so that no due time after the start of a pause can run.
         let pause = self.pause().await?;
+        if self.correct_future_start(held, &mut record, pause, ensemble_time).await? {
+            return Ok(Decision::Taken(record.taken()));
+        }
         let missed_after = taken.max(pause.resumed.unwrap_or(taken));
         if is_ahead(missed_after, now) {
             if self.schedule.loses_due_time(missed_after, now) {
@@ -151,6 +154,27 @@ impl Settings {
                 Ok(Decision::Run(Box::new(Plan { record, due, now: ensemble_time, request: None })))
             }
         }
+    }
+
+    /// Repairs a job that was created or resumed while the leader's clock was ahead, which repeats no run. Returns whether
+    /// it was.
+    async fn correct_future_start(
+        &self,
+        held: &Hold,
+        record: &mut Record,
+        pause: Pause,
+        now: Timestamp,
+    ) -> Result<bool> {
+        let is_in_future = |time| is_ahead(time, now.max(self.now()));
+        if pause.resumed.is_some_and(is_in_future) {
+            self.write(held, record, Some(TxnOp::delete(self.queue.child(markers::RESUMED)))).await?;
+        } else if !record.has_taken_any() && is_in_future(record.taken()) {
+            record.set_taken(now.min(self.now()));
+            self.write(held, record, None).await?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     async fn pause(&self) -> Result<Pause> {

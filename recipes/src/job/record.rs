@@ -181,6 +181,10 @@ impl Record {
         self.due.as_ref().and_then(|due| due.parse().ok()).unwrap_or(self.created)
     }
 
+    pub(super) fn has_taken_any(&self) -> bool {
+        self.due.is_some()
+    }
+
     /// Marks all due times of `schedule` up to `due` as taken.
     pub(super) fn take_up_to(&mut self, due: Timestamp, schedule: &Schedule) {
         self.set_taken(due);

@@ -108,10 +108,12 @@ impl Tree {
         Some(SessionId::opened_by(MemberId(0), self.first_zxid())).filter(|id| self.sessions.get(*id).is_some())
     }
 
-    /// Returns the newest modification time of any node, in milliseconds since the Unix epoch. Scans all nodes.
+    /// Returns the time of the last write to an existing node, in milliseconds since the Unix epoch. Scans all nodes.
     #[must_use]
     pub fn last_written_ms(&self) -> i64 {
         let slots = (0..self.nodes.slot_count()).map(|slot| NodeId(slot as u32));
-        slots.filter_map(|id| self.nodes.try_get(id)).map(|node| node.mtime_ms).max().unwrap_or_default()
+        // An earlier write has a later time if the clock was ahead.
+        let last = slots.filter_map(|id| self.nodes.try_get(id)).max_by_key(|node| (node.mzxid, node.mtime_ms));
+        last.map_or(0, |node| node.mtime_ms)
     }
 }

@@ -15,6 +15,7 @@ use crate::{
     exit::Failure,
     output::{self, Format},
     signals::Stop,
+    telemetry::print_warnings,
 };
 
 /// Create a new ensemble from one surviving member after quorum is permanently lost
@@ -74,7 +75,8 @@ impl Recover {
         };
         let first =
             FirstMember { member: MemberId(id), peers: list.iter().map(|(id, at)| (id, at.to_string())).collect() };
-        let (begun, replaced) = stop.or(async { Ok(backup::recover(&self.data_dir, &first).await?) }).await?;
+        let recovering = async { Ok(backup::recover(&self.data_dir, &first).await?) };
+        let (begun, replaced) = stop.or(print_warnings(recovering)).await?;
         Begin { id, list: &list, begun: &begun, replaced: Some(&replaced) }.show(self.output)
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use clap::ValueEnum;
 use serde::Deserialize;
-use tracing::{Level, Subscriber};
+use tracing::{Level, Subscriber, instrument::WithSubscriber as _};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{EnvFilter, Layer, fmt, registry::LookupSpan};
 
@@ -124,6 +124,12 @@ fn without_bytes(text: &str) -> String {
         }
     }
     shown
+}
+
+/// Prints the warnings of server code that a command runs without a server.
+pub(crate) fn print_warnings<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let format = fmt().without_time().with_target(false).with_ansi(false);
+    work.with_subscriber(format.with_max_level(Level::WARN).with_writer(io::stderr).finish())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ mod traces;
 use quorate_common::otel::{Off, Variables};
 use quorate_sidecar::internal::spawn_blocking;
 
-pub(crate) use logging::{LogFormat, json_line, log_level_of_env};
+pub(crate) use logging::{LogFormat, json_line, log_level_of_env, print_warnings};
 pub(crate) use traces::otlp_endpoint_of_env;
 
 /// How long shutdown waits for the exporter, and for the reader of the log.

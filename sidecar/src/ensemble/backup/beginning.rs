@@ -51,25 +51,31 @@ pub(super) enum Registrations {
 
 impl Registrations {
     pub(super) fn of_backup(tree: &Tree) -> Self {
-        if Clock::wall_ms() - tree.last_written_ms() <= REGISTRATIONS_AGE_MS_MAX { Self::Retain } else { Self::Drop }
+        let age_ms = Clock::wall_ms() - tree.last_written_ms();
+        if age_ms.abs() <= REGISTRATIONS_AGE_MS_MAX { Self::Retain } else { Self::Drop }
     }
 }
 
 /// The maximum tolerated clock skew between two machines.
 const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 
+/// The zxid of a clock that was never set counts from here, which a bootstrapped ensemble does not reach.
+const CLOCK_ZXID_MIN: u64 = 1 << 48;
+
+fn zxid_at(now_ms: i64) -> Zxid {
+    let zxid = now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000;
+    Zxid(if zxid < CLOCK_ZXID_MIN { CLOCK_ZXID_MIN + zxid } else { zxid })
+}
+
 /// Derives a first zxid from the clock, above any that an earlier ensemble has reached, even one from the same backup.
-fn first_zxid(tree: &Tree, now_ms: i64) -> Result<Zxid, BackupError> {
-    let zxid = Zxid(now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000);
-    if zxid > tree.zxid() && now_ms + CLOCK_SKEW_MS_MAX > tree.last_written_ms() {
-        return Ok(zxid);
+fn first_zxid(stored: Zxid, now_ms: i64) -> Zxid {
+    let now = zxid_at(now_ms);
+    if now > stored {
+        return now;
     }
-    Err(BackupError::Refused(format!(
-        "cannot create the new ensemble: this machine's clock (Unix time {now_ms} ms) is behind the data (last \
-         written at {} ms, zxid {}); correct the clock and retry, because fencing tokens are derived from it",
-        tree.last_written_ms(),
-        tree.zxid()
-    )))
+    // This clock is behind, or that of an earlier restore was ahead. The gap covers years of writes after the backup, and
+    // grows with time. It is small enough for about 100 such restores below 2^53, up to which JavaScript is exact.
+    Zxid(stored.0 + now.0 / 32)
 }
 
 /// The id of the snapshot's last included entry. The term comes from the clock, because Raft matches logs by term and
@@ -103,8 +109,14 @@ pub(super) async fn begin(
 ) -> Result<Begun, BackupError> {
     let longest_timeout_ms = tree.sessions().map(|session| session.timeout_ms).max().unwrap_or_default();
     let now_ms = next_second().await;
+    if zxid_at(now_ms) <= tree.zxid() || now_ms + CLOCK_SKEW_MS_MAX < tree.last_written_ms() {
+        tracing::warn!(
+            "the data is ahead of this machine's clock, from which fencing tokens are derived; if this clock is wrong, \
+             correct it and run the command again; otherwise, take a new backup after the start, and discard the older ones"
+        );
+    }
     let copies = tree.copy_ephemerals(registration::retain_at);
-    tree.begin(&beginning(&dir, &tree, first, now_ms)?);
+    tree.begin(&beginning(&dir, &tree, first, now_ms));
     if !is_injected("forget-old-leases") {
         // The leader extends this to its maximum session timeout, because the state may lack sessions opened later.
         tree.open_lease_wait(longest_timeout_ms.max(LEASE_WAIT_MS_MIN), rand::random());
@@ -124,13 +136,13 @@ pub(super) async fn begin_empty(dir: NewDir, first: &FirstMember) -> Result<Begu
     let mut tree = Tree::new(Limits::DEFAULT);
     let lane = StreamPosition { member: first.member, incarnation: 1, seq: 1 };
     tree.apply(&Command { lane, stamp_ms: now_ms, author: Author::default(), op: Op::RaiseLevel { level: LEVEL_MAX } });
-    tree.begin(&beginning(&dir, &tree, first, now_ms)?);
+    tree.begin(&beginning(&dir, &tree, first, now_ms));
     write(dir, tree, first, now_ms).await
 }
 
-fn beginning(dir: &NewDir, tree: &Tree, first: &FirstMember, now_ms: i64) -> Result<Beginning, BackupError> {
+fn beginning(dir: &NewDir, tree: &Tree, first: &FirstMember, now_ms: i64) -> Beginning {
     let ensemble_id = Lineage::of(tree).successor_id();
-    Ok(Beginning { zxid: first_zxid(tree, now_ms)?, ensemble_id, member: first.member, disk_id: dir.disk_id() })
+    Beginning { zxid: first_zxid(tree.zxid(), now_ms), ensemble_id, member: first.member, disk_id: dir.disk_id() }
 }
 
 /// Writes the snapshot, the log and the identity file.
@@ -166,4 +178,33 @@ async fn write(dir: NewDir, mut tree: Tree, first: &FirstMember, now_ms: i64) ->
     let list = list::text(peers);
     dir.finish(&Identity { member_id: *member, disk_id, incarnation: 0, joined: true, ensemble_id, list })?;
     Ok(Begun { ensemble_id, zxid: zxid.0, nodes: tree.node_count() as u64 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: i64 = 1_800_000_000_000;
+    const DAY_MS: i64 = 86_400_000;
+    const WRITES_PER_YEAR: u64 = 100_000 * 86_400 * 365;
+
+    #[test]
+    fn tokens_rise_whichever_clock_was_wrong() {
+        let bootstrapped = Zxid(1_000_000_000);
+        let restored_ahead = zxid_at(NOW_MS + 400 * DAY_MS);
+        for stored in [bootstrapped, restored_ahead] {
+            for now_ms in [1_000_000, NOW_MS - 2 * DAY_MS, NOW_MS] {
+                let first = first_zxid(stored, now_ms);
+                let a_second_later = first_zxid(stored, now_ms + 1_000);
+
+                assert!(first.0 > stored.0 + WRITES_PER_YEAR && first.0 < 1 << 53, "{stored} {now_ms}");
+                assert!(a_second_later.0 > first.0 + 30_000);
+            }
+        }
+    }
+
+    #[test]
+    fn correct_clock_alone_determines_the_first_zxid() {
+        assert_eq!(first_zxid(zxid_at(NOW_MS - 1_000), NOW_MS), Zxid(1_800_000_000 << 20));
+    }
 }

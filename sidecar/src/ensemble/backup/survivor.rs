@@ -67,7 +67,7 @@ pub(super) async fn load(dir: &StoppedDir) -> Result<LastState, BackupError> {
                     decode_batch(batch).map_err(|error| EnsembleError::Log(undecodable(log_id.index, error)))?;
                 for command in &batch.commands {
                     tree.apply(command);
-                    at_ms = at_ms.max(command.stamp_ms);
+                    at_ms = command.stamp_ms;
                 }
             }
             tokio::task::yield_now().await;

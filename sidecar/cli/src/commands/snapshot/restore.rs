@@ -15,6 +15,7 @@ use crate::{
     output::{self, Format},
     progress::{Progress, Unit},
     signals::Stop,
+    telemetry::print_warnings,
 };
 
 /// Create a new ensemble from a backup
@@ -91,7 +92,7 @@ impl Restore {
             let source = super::input::open(&file, &progress).await?;
             Ok(progress.during(backup::restore(source, &data_dir, &first)).await?)
         };
-        let begun = Stop::listen()?.or(restoring).await?;
+        let begun = Stop::listen()?.or(print_warnings(restoring)).await?;
         Begin { id, list: &ensemble, begun: &begun, replaced: None }.show(output)
     }
 }
