@@ -64,10 +64,11 @@ pub enum Error {
     /// The sequence counter that orders the contenders is about to overflow, after which clients would disagree about
     /// the order.
     ///
-    /// Use another path, or delete the lock's node while it has no contenders, which resets the counter.
+    /// From feature level 8, this happens only to a queue that has not been empty for billions of acquisitions, and
+    /// lasts until it is empty. Jobs and running elections retry.
     #[error(
-        "cannot acquire {path}: its sequence counter is at {sequence} and overflows at 2147483647; delete the node \
-         while it has no contenders, or use another path"
+        "cannot acquire {path}: its sequence counter is at {sequence} and overflows at 9999999999; retry once it has no \
+         contenders, and finish the upgrade of the ensemble if its feature level is below 8"
     )]
     SequenceNearOverflow {
         /// The path of the lock or election.

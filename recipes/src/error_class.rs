@@ -5,6 +5,11 @@ use quorate::Error;
 /// An error of a recipe or of the client.
 pub(crate) trait RequestError {
     fn of_client(&self) -> Option<&Error>;
+
+    /// Whether a recipe has enforced a limit itself.
+    fn is_limit_of_recipe(&self) -> bool {
+        false
+    }
 }
 
 impl RequestError for Error {
@@ -48,5 +53,6 @@ pub(crate) fn is_transient(error: &impl RequestError) -> bool {
 /// Whether the write exceeded a limit. A recipe that runs in the background retries, because a full tree is reported
 /// this way until an operator frees space.
 pub(crate) fn is_over_limit(error: &impl RequestError) -> bool {
-    matches!(error.of_client(), Some(Error::LimitExceeded { .. } | Error::TreeFull { .. }))
+    error.is_limit_of_recipe()
+        || matches!(error.of_client(), Some(Error::LimitExceeded { .. } | Error::TreeFull { .. }))
 }

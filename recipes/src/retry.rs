@@ -89,6 +89,10 @@ pub(crate) async fn create_in_session(
 }
 
 impl RequestError for Error {
+    fn is_limit_of_recipe(&self) -> bool {
+        matches!(self, Self::SequenceNearOverflow { .. })
+    }
+
     fn of_client(&self) -> Option<&quorate::Error> {
         if let Self::Client(error) = self { Some(error) } else { None }
     }

@@ -15,9 +15,8 @@ use super::{
 };
 use crate::{Error, Result, retry::check_lease_wait};
 
-/// Near `i32::MAX`, the counter wraps and clients disagree about the order. See [`Error::SequenceNearOverflow`].
-const SEQUENCE_MAX: i64 = 2_000_000_000;
-const SEQUENCE_WARN: i64 = 1_500_000_000;
+/// Just below the eleventh digit, which servers refuse with a general error, and only from feature level 8.
+const SEQUENCE_MAX: i64 = 9_999_990_000;
 
 /// The nodes that one attempt to join creates.
 pub(super) struct Plan<'a> {
@@ -83,26 +82,14 @@ impl WaitQueue {
         })?;
         let nodes = Nodes { paths, essential: request.count, czxid: last.stat.czxid };
         let release = attempt.slot.take().expect("only an error takes the slot").on_drop(nodes.release());
-        self.check_sequence(last.sequence().unwrap_or_default())?;
+        if let Some(sequence @ SEQUENCE_MAX..) = last.sequence() {
+            return Err(Error::SequenceNearOverflow { path: self.path().to_owned(), sequence });
+        }
         // The current session may not be the one that created the nodes.
         let session = self.client.session().filter(|session| last.stat.ephemeral_owner == Some(session.id()));
         let turn = turn.filter(|_| !has_stalled);
         let token = FencingToken(last.stat.czxid);
         Ok(session.map(|session| Entry { nodes, token, limit: request.limit, session, release, turn }))
-    }
-
-    fn check_sequence(&self, sequence: i64) -> Result<()> {
-        if sequence >= SEQUENCE_MAX {
-            return Err(Error::SequenceNearOverflow { path: self.path().to_owned(), sequence });
-        }
-        if sequence >= SEQUENCE_WARN {
-            tracing::warn!(
-                path = self.path(),
-                sequence,
-                "sequence counter is approaching overflow; delete the node while it has no contenders"
-            );
-        }
-        Ok(())
     }
 }
 

@@ -68,7 +68,8 @@ impl Findings {
         self.add(Area::Jobs, jobs.clone().map(|jobs| jobs.iter().filter_map(|job| job.problem.clone()).collect()));
         self.add(Area::Services, services.map(|services| services::problems(services)));
         let of_listing = |listing: &locks::Listing| {
-            let of_locks = listing.locks.iter().filter_map(|lock| lock.problem.clone());
+            let of_locks =
+                listing.locks.iter().filter_map(|lock| lock.problem.clone().or_else(|| lock.sequence_problem()));
             of_locks.chain(tasks::problems(&listing.tasks, jobs.map(Vec::as_slice).unwrap_or_default())).collect()
         };
         self.add(Area::Locks, listing.map(of_listing));

@@ -11,6 +11,7 @@ use quorate_recipes::{
     lock::node_name,
     task::{self, TaskReport},
 };
+use quorate_tree::QUEUE_CYCLE;
 use serde::Serialize;
 
 use super::problem::{Area, Problem, any_contains, count, millis, shell_word, unix_ms};
@@ -20,6 +21,8 @@ const DATA_BYTES_MAX: u32 = 4_096;
 const NAME_CHARS_MAX: usize = 200;
 /// An old holder is stuck once this many callers have given up behind it.
 const TURNED_AWAY_MIN: u32 = 3;
+/// Well past the first chance to wrap, and before clients of version 0.7.0 give up at two billion.
+const SEQUENCE_WARNING: u64 = 1_500_000_000;
 const CONCURRENT_READS_MAX: usize = 64;
 /// Some elections of other clients have the nodes of a mutex. Only the path can identify them.
 const ELECTION_WORDS: [&str; 4] = ["leader", "leaders", "election", "elections"];
@@ -183,11 +186,16 @@ impl Lock {
             Ok(None) | Err(quorate::Error::NoAuth { .. }) => return Ok(0),
             Err(error) => return Err(error.into()),
         };
-        // `cversion` counts creations and deletions. The holder's sequence number counts the nodes before it, which are gone.
-        let deleted = stat.cversion.cast_unsigned().wrapping_sub(stat.num_children) / 2;
-        let sequence = holder.node.rsplit(|c: char| !c.is_ascii_digit()).next().and_then(|digits| digits.parse().ok());
         // A contender has up to two nodes.
-        Ok(deleted.saturating_sub(sequence.unwrap_or(u32::MAX)) / 2)
+        Ok(holder.sequence().map_or(0, |sequence| deleted_behind(sequence, stat.cversion, stat.num_children) / 2))
+    }
+
+    /// The problem of a queue whose sequence numbers do not wrap.
+    pub(super) fn sequence_problem(&self) -> Option<Problem> {
+        let used = self.queue.iter().filter_map(Entry::sequence).max().filter(|used| *used >= SEQUENCE_WARNING)?;
+        let what = format!("{} {} has used {used} of its 10 billion sequence numbers", self.kind, self.path);
+        let next = "let its queue become empty for a moment, which restarts the numbering from feature level 8";
+        Some(Problem::warning(Area::Locks, &self.path, what, next))
     }
 
     /// Whether the path or its key, or the name, host, task or session of a contender, contains `query`, which is in lower case.
@@ -236,6 +244,10 @@ impl Entry {
         }
     }
 
+    fn sequence(&self) -> Option<u64> {
+        self.node.rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+    }
+
     /// Returns the best available description of the contender, such as `orders on web-1`.
     #[must_use]
     pub fn describe(&self) -> String {
@@ -245,5 +257,32 @@ impl Entry {
             (None, None, Some(session)) => format!("session {session}"),
             (None, None, None) => self.node.clone(),
         }
+    }
+}
+
+/// A lower limit of the deleted nodes that were created after the one with this sequence number.
+fn deleted_behind(sequence: u64, cversion: i32, children: u32) -> u32 {
+    // `cversion` counts creations and deletions. Both it and the sequence numbers wrap.
+    let created = u64::from(cversion.cast_unsigned().wrapping_add(children) / 2);
+    let created_since = created.wrapping_sub(sequence) % QUEUE_CYCLE;
+    // A count that is behind the sequence number belongs to a new parent, or to a replica that lags.
+    if created_since > QUEUE_CYCLE / 2 { 0 } else { (created_since as u32).saturating_sub(children) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_nodes_are_counted_across_the_wraps_of_both_counters() {
+        for before in [0, 100, QUEUE_CYCLE - 3, (1 << 31) - 3, 1 << 32, 9_000_000_000] {
+            for sequence in [before, before % QUEUE_CYCLE] {
+                for deleted in [0, 6] {
+                    let cversion = ((before + 2 + deleted) * 2 - 2) as i32;
+                    assert_eq!(u64::from(deleted_behind(sequence, cversion, 2)), deleted, "{before} {sequence}");
+                }
+            }
+        }
+        assert_eq!(deleted_behind(100, 2, 2), 0);
     }
 }

@@ -29,6 +29,7 @@ mod queue;
 mod read;
 mod readable;
 mod reaping;
+mod sequence;
 mod space;
 mod stat;
 mod state;
@@ -57,6 +58,7 @@ pub use crate::{
     queue::{JOIN_ANCESTORS_MAX, QUEUE_LEVEL},
     read::SessionView,
     readable::Readable,
+    sequence::QUEUE_CYCLE,
     space::{SpaceScan, SubtreeSize},
     stat::Stat,
     state::{
@@ -87,7 +89,8 @@ pub const RULES: u32 = 2;
 /// 5. A session may delete its own ephemeral nodes despite the access policy, and by a numbered write despite an ACL.
 /// 6. The history of settings has the grants and quota of the settings, and its records name their true authors.
 /// 7. One command to join a wait queue ([`Op::Join`]), and one to leave it ([`Op::Leave`]).
-pub const LEVEL_MAX: u32 = 7;
+/// 8. The sequence numbers of a wait queue wrap while it is empty, and never get an eleventh digit.
+pub const LEVEL_MAX: u32 = 8;
 
 /// The feature level that observers require.
 pub const OBSERVER_LEVEL: u32 = 4;

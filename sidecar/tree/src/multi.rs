@@ -41,7 +41,7 @@ impl Tree {
         work.changes.clear();
         for undo in work.undo.take().into_iter().flatten().rev() {
             match undo {
-                Undo::Create { id, parent_pzxid } => {
+                Undo::Create { id, parent_pzxid, queue_base } => {
                     let parent = self.nodes.get(id).parent;
                     let path = self.nodes.path(id);
                     self.detach(id, &path);
@@ -49,6 +49,7 @@ impl Tree {
                     self.change_node(parent, parent_of(&path), |node| {
                         let directory = node.directory_mut();
                         directory.created -= 1;
+                        directory.queue_base = queue_base;
                         directory.pzxid = parent_pzxid;
                     });
                 }

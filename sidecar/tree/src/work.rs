@@ -36,6 +36,7 @@ pub(crate) enum Undo {
     Create {
         id: NodeId,
         parent_pzxid: Zxid,
+        queue_base: u64,
     },
     /// The node is unlinked from its parent, but keeps its slot until the multi can no longer roll back.
     Delete {

@@ -8,6 +8,7 @@ use crate::{
     not_a_write,
     path::{self, name_of, parent_of},
     reaping::{is_lock_note, relies_on_parent},
+    sequence::Sequence,
     state::{
         digest::PathHash,
         node::{Data, Kind, Life, Name, Node, NodeId, Retention, TTL_MS_MAX},
@@ -63,9 +64,9 @@ impl Tree {
 
         let mut path = String::with_capacity(create.path.len() + if is_sequential { 10 } else { 0 });
         path.push_str(&create.path);
-        if is_sequential {
+        let sequence = is_sequential.then(|| self.next_sequence(parent, create)).transpose()?;
+        if let Some(Sequence { number, .. }) = sequence {
             use std::fmt::Write as _;
-            let number = self.nodes.get(parent).created();
             write!(path, "{number:010}").expect("writing to a string does not fail");
         }
         if path.len() > self.limits.path_bytes_max {
@@ -90,9 +91,11 @@ impl Tree {
             self.keep_parent(parent, parent_of(&path), work);
         }
         let parent_pzxid = self.nodes.get(parent).pzxid();
+        let queue_base = self.nodes.get(parent).queue_base();
         self.change_node(parent, parent_of(&path), |node| {
             let directory = node.directory_mut();
             directory.created += 1;
+            directory.queue_base = sequence.map_or(queue_base, |sequence| sequence.queue_base);
             directory.pzxid = work.zxid;
         });
         let acl = self.nodes.acls.acquire(&acl);
@@ -114,7 +117,7 @@ impl Tree {
             work.remember(|| Undo::Usage { id, data });
         }
         self.attach(id, &path);
-        work.remember(|| Undo::Create { id, parent_pzxid });
+        work.remember(|| Undo::Create { id, parent_pzxid, queue_base });
         work.changes.push(Change::Created { path: path.clone() });
         work.changes.extend(passed);
         Ok(Reply::Created { path, stat: self.nodes.stat(id) })

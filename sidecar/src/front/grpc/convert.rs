@@ -362,7 +362,8 @@ fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::Refus
         Refusal::LimitExceeded => (
             Reason::LimitExceeded,
             "the write exceeds the limit on a path (64 KiB), an ACL (1024 entries or 64 KiB) or a session's \
-             unacknowledged write results (4096 or 8 MiB); shorten the path or ACL, or send fewer writes at a time",
+             unacknowledged write results (4096 or 8 MiB); shorten the path or ACL, or send fewer writes at a time; \
+             a lock or election that has used up its sequence numbers also refuses contenders until its queue is empty",
         ),
     };
     let message = match too_large {

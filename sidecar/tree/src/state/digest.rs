@@ -82,6 +82,8 @@ pub(crate) fn node_item(path: PathHash, node: &Node, acl_hash: u64) -> ItemHash 
         node.data.hash(),
         acl_hash,
     ]);
+    // Below feature level 8, the digest must match that of earlier versions.
+    let hash = if node.queue_base() == 0 { hash } else { hash_words([hash, node.queue_base()]) };
     ItemHash { hash, node_bytes: path.bytes + node.data.as_slice().len() as u64 }
 }
 

@@ -39,6 +39,7 @@ pub(crate) struct Image {
     pub(crate) version: i32,
     pub(crate) aversion: i32,
     pub(crate) created: u64,
+    pub(crate) queue_base: u64,
 }
 
 impl Image {
@@ -57,6 +58,7 @@ impl Image {
             version: node.version,
             aversion: node.aversion,
             created: node.created(),
+            queue_base: node.queue_base(),
         }
     }
 }

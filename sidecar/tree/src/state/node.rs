@@ -41,6 +41,8 @@ pub(crate) struct Directory {
     pub(crate) pzxid: Zxid,
     /// The number of children ever created, and the next sequence number. Unlike in ZooKeeper, it has 64 bits.
     pub(crate) created: u64,
+    /// What is subtracted from `created` for the [number of a contender](crate::sequence).
+    pub(crate) queue_base: u64,
     pub(crate) children: ChildTable,
     /// The usage of all descendants.
     pub(crate) below: Usage,
@@ -57,6 +59,10 @@ impl Node {
         self.directory.as_ref().map_or(0, |directory| directory.created)
     }
 
+    pub(crate) fn queue_base(&self) -> u64 {
+        self.directory.as_ref().map_or(0, |directory| directory.queue_base)
+    }
+
     pub(crate) fn below(&self) -> Usage {
         self.directory.as_ref().map_or_else(Usage::default, |directory| directory.below)
     }
@@ -70,7 +76,14 @@ impl Node {
         let czxid = self.czxid;
         self.directory.get_or_insert_with(|| {
             let children = ChildTable::default();
-            Box::new(Directory { pzxid: czxid, created: 0, children, below: Usage::default(), name_bytes: 0 })
+            Box::new(Directory {
+                pzxid: czxid,
+                created: 0,
+                queue_base: 0,
+                children,
+                below: Usage::default(),
+                name_bytes: 0,
+            })
         })
     }
 

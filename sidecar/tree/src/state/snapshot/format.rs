@@ -224,6 +224,9 @@ pub(crate) struct NodeItem {
     /// [`EXPLICIT_CONTAINER`], [`KEPT_PARENT`] or 0. Versions before 0.4.0 neither read nor write it.
     #[prost(uint32, tag = "16")]
     pub(crate) retention: u32,
+    /// The part of `created` by which the numbers of contenders have wrapped. It is 0 below feature level 8.
+    #[prost(uint64, tag = "17")]
+    pub(crate) queue_base: u64,
 }
 
 pub(crate) const EXPLICIT_CONTAINER: u32 = 1;

@@ -263,6 +263,8 @@ impl TreeLoader {
         if item.created > 0 || item.pzxid != item.czxid {
             let directory = node.directory_mut();
             directory.created = counter(item.created)?;
+            // A greater value is damage, which the digest then reveals.
+            directory.queue_base = item.queue_base.min(item.created);
             directory.pzxid = Zxid(item.pzxid);
         }
         self.tree.nodes.insert(node);

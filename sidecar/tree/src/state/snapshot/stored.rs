@@ -37,6 +37,7 @@ pub(crate) struct StoredNode<'a> {
     pub(crate) created: u64,
     pub(crate) null_data: bool,
     pub(crate) retention: u32,
+    pub(crate) queue_base: u64,
 }
 
 /// Why the bytes are not a valid item.
@@ -107,7 +108,8 @@ impl<'a> StoredNode<'a> {
                 (14, WireType::Varint) => node.created = decode_varint(&mut rest)?,
                 (15, WireType::Varint) => node.null_data = decode_varint(&mut rest)? != 0,
                 (16, WireType::Varint) => node.retention = decode_varint(&mut rest)? as u32,
-                (1..=16, _) => return Err(Unreadable::Type { tag }),
+                (17, WireType::Varint) => node.queue_base = decode_varint(&mut rest)?,
+                (1..=17, _) => return Err(Unreadable::Type { tag }),
                 _ => skip_field(wire_type, tag, &mut rest, DecodeContext::default())?,
             }
         }
@@ -138,7 +140,7 @@ mod tests {
     /// Fields that a newer version might add to a node.
     #[derive(Clone, PartialEq, prost::Message)]
     struct Later {
-        #[prost(string, tag = "17")]
+        #[prost(string, tag = "18")]
         text: String,
         #[prost(fixed32, tag = "2000")]
         number: u32,
@@ -147,11 +149,11 @@ mod tests {
     fn nodes() -> impl Strategy<Value = NodeItem> {
         let places = (any::<u32>(), any::<u32>(), ".{0,30}", any::<Vec<u8>>(), any::<u32>(), any::<u64>());
         let times = (any::<u64>(), any::<u64>(), any::<u64>(), any::<i64>(), any::<i64>());
-        let counts = (any::<i32>(), any::<i32>(), any::<u64>(), any::<bool>(), any::<u32>());
+        let counts = (any::<i32>(), any::<i32>(), any::<u64>(), any::<bool>(), any::<u32>(), any::<u64>());
         (places, times, counts).prop_map(|(places, times, counts)| {
             let (id, parent, name, data, acl, life) = places;
             let (czxid, mzxid, pzxid, ctime_ms, mtime_ms) = times;
-            let (version, aversion, created, null_data, retention) = counts;
+            let (version, aversion, created, null_data, retention, queue_base) = counts;
             NodeItem {
                 id,
                 parent,
@@ -169,6 +171,7 @@ mod tests {
                 created,
                 null_data,
                 retention,
+                queue_base,
             }
         })
     }
@@ -191,6 +194,7 @@ mod tests {
             created: item.created,
             null_data: item.null_data,
             retention: item.retention,
+            queue_base: item.queue_base,
         }
     }
 

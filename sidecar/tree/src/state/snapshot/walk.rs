@@ -165,6 +165,7 @@ impl Part {
             version: image.version,
             aversion: image.aversion,
             created: image.created,
+            queue_base: image.queue_base,
             retention: match image.life.kind() {
                 NodeKind::Container(Retention::Explicit) => EXPLICIT_CONTAINER,
                 NodeKind::Container(Retention::Kept) => KEPT_PARENT,
