@@ -1,6 +1,10 @@
 //! The server side of TLS handshakes.
 
-use std::{io, sync::Arc, time::SystemTime};
+use std::{
+    io,
+    sync::{Arc, Weak},
+    time::SystemTime,
+};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, HandshakeKind, ServerConfig, SignatureScheme,
@@ -18,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     certificate::Certificate,
-    certificates::{Cached, Certificates, Loaded},
+    certificates::{Cached, Certificates, Loaded, POLL_INTERVAL},
     der,
     read_ahead::ReadAhead,
     stream::Stream,
@@ -88,6 +92,30 @@ impl Acceptor {
             return Err((io::Error::other(rustls::Error::InvalidCertificate(CertificateError::Expired)), None));
         }
         Ok(stream)
+    }
+
+    /// Returns a future that completes once a reloaded CRL revokes the client of a stream that has just been accepted, or
+    /// `None` if that cannot happen. Neither a replaced CA nor a wrong clock completes it.
+    #[doc(hidden)]
+    pub fn revocation(&self, stream: &Stream) -> Option<impl Future<Output = ()> + use<>> {
+        let (leaf, intermediates) = stream.chain().filter(|_| self.certificates.has_crl_file())?.split_first()?;
+        let leaf = leaf.clone();
+        let intermediates = intermediates.to_vec();
+        let certificates = self.certificates.clone();
+        let accepted_at = UnixTime::now();
+        Some(async move {
+            let mut checked = Weak::new();
+            loop {
+                // A notification would verify the chains of all connections at the same moment.
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let trust = certificates.current().trust.clone();
+                let verify = || trust.verify(&leaf, &intermediates, Purpose::Client, accepted_at);
+                if checked.as_ptr() != Arc::as_ptr(&trust) && verify() == Err(CertificateError::Revoked.into()) {
+                    return;
+                }
+                checked = Arc::downgrade(&trust);
+            }
+        })
     }
 
     /// A reload discards all session tickets, because a resuming client is not verified again.

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Files are polled, because file watches miss the symlink swap with which Kubernetes updates a secret.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The files from which certificates are loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -242,6 +242,10 @@ impl Certificates {
         !matches!(self.sources.own, None | Some(Own::Files { .. }))
     }
 
+    pub(crate) fn has_crl_file(&self) -> bool {
+        self.sources.revoked.is_some()
+    }
+
     /// Whether the last poll rejected the files, so that the previous set is still in use.
     pub fn is_reload_failing(&self) -> bool {
         self.last.lock().is_refused
@@ -302,12 +306,12 @@ impl Loaded {
         self.chain.iter().chain(above.max_by_key(|trusted| trusted.valid_until)).min_by_key(|one| one.valid_until)
     }
 
-    /// Whether a self-issued certificate is past half of its lifetime and should be renewed.
+    /// Whether a self-issued certificate is past half of its lifetime, or was issued while the clock was ahead.
     fn is_due(&self, sources: &Sources) -> bool {
         #[cfg(feature = "issue")]
         if let (Some(Own::Issued { .. }), Some(certificate)) = (&sources.own, self.certificate()) {
             let lasts = certificate.valid_until.duration_since(self.loaded).unwrap_or_default();
-            return SystemTime::now() > self.loaded + lasts / 2;
+            return !(certificate.valid_from..=self.loaded + lasts / 2).contains(&SystemTime::now());
         }
         _ = (sources, self.loaded);
         false

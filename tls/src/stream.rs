@@ -46,9 +46,13 @@ impl Stream {
 
     /// The peer's leaf certificate, if it presented one.
     pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.chain()?.first()
+    }
+
+    pub(crate) fn chain(&self) -> Option<&[CertificateDer<'static>]> {
         match &self.0 {
             Plain(_) => None,
-            Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
+            Tls(stream) => stream.get_ref().1.peer_certificates(),
         }
     }
 

@@ -20,6 +20,7 @@ use tokio::{
     net::TcpStream,
     time::Sleep,
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     address_limit::AddressSlot,
@@ -61,6 +62,7 @@ pub(crate) struct Connection<S = Stream> {
     _counted: Counted,
     _address_slot: Option<AddressSlot>,
     _certificate: Option<Box<super::client_certificates::InUse>>,
+    _revocation: Option<AbortOnDropHandle<()>>,
 }
 
 /// Counts an open connection in the metrics of its listener.
@@ -111,7 +113,15 @@ impl Accepted {
         let in_use =
             security.certificates.as_ref().zip(certificate).and_then(|(all, one)| all.track(&one)).map(Box::new);
         let connection = Connection::plaintext(stream, peer, counted, slot, address_slot);
-        Some(Connection { needs_authentication, may_speak_tls: false, _certificate: in_use, ..connection })
+        // A member is excluded by removing it from the ensemble.
+        let revocation = security.certificates.as_ref().and_then(|_| connection.close_on_revocation(&security));
+        Some(Connection {
+            needs_authentication,
+            may_speak_tls: false,
+            _certificate: in_use,
+            _revocation: revocation,
+            ..connection
+        })
     }
 }
 
@@ -136,6 +146,7 @@ impl<S: Unpin> Connection<S> {
             _counted: counted,
             _address_slot: address_slot,
             _certificate: None,
+            _revocation: None,
         }
     }
 
@@ -203,8 +214,20 @@ impl<S: Unpin> Connection<S> {
 }
 
 impl Connection {
+    fn close_on_revocation(&self, security: &ListenerTls) -> Option<AbortOnDropHandle<()>> {
+        let revocation = security.acceptor.revocation(&self.stream)?;
+        let abort = self.abort.clone();
+        Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            revocation.await;
+            abort.trigger();
+        })))
+    }
+
     /// Polls for data or the end of the stream, without needing a buffer.
     pub(crate) fn poll_read_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.abort.is_triggered(context) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         self.stream.poll_read_ready(context)
     }
 

@@ -146,6 +146,36 @@ async fn revoking_an_intermediate_revokes_everything_below_it_even_in_the_ca_fil
 }
 
 #[tokio::test]
+async fn open_connection_is_revoked_only_by_a_crl_that_lists_its_chain() {
+    let root = root();
+    let team = root.ca("team");
+    let ann = team.leaf("ann");
+    let changes = [
+        ("crl", team.crl(&[&ann]), true),
+        ("crl", root.crl(&[&team]), true),
+        ("crl", team.crl(&[&team.leaf("eve")]), false),
+        ("ca", bundle(&[&Entity::new("other", true, None)]), false),
+    ];
+    for (file, contents, is_revoked) in changes {
+        let files = Files::new(&[&root.leaf("server")], &[&root]);
+        let server = files.write("crl", root.crl(&[])).load();
+        let acceptor = Acceptor::new(server.clone(), Clients::HaveCertificates, &[]);
+        let connector = Connector::new(Files::new(&[&ann, &team], &[&root]).load(), &[]);
+        let stream = meet(&acceptor, &connector, "q1").await.0.unwrap();
+        let mut revocation = std::pin::pin!(acceptor.revocation(&stream).unwrap());
+        let wait = Duration::from_secs(6);
+        tokio::time::pause();
+        assert!(tokio::time::timeout(wait, &mut revocation).await.is_err());
+
+        files.write(file, contents);
+        assert_eq!(server.refresh(), Change::Replaced);
+
+        assert_eq!(tokio::time::timeout(wait, revocation).await.is_ok(), is_revoked);
+        tokio::time::resume();
+    }
+}
+
+#[tokio::test]
 async fn a_crl_applies_only_to_the_key_that_signed_it() {
     let old = root();
     let new = root();

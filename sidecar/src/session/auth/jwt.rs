@@ -429,7 +429,7 @@ pub(super) mod tests {
             authenticator.of_credential(&Credential { scheme: "token".into(), secret }, &transport).unwrap();
         let disconnect = tokio_util::sync::CancellationToken::new();
 
-        let _tasks = authenticator.disconnect_on_expiry(&principal, &disconnect);
+        let _tasks = Arc::new(authenticator).disconnect_on_expiry(&principal, &disconnect);
 
         for is_due in [false, true] {
             tokio::time::sleep(Duration::from_secs(2_000)).await;

@@ -1,5 +1,5 @@
 //! Authenticates clients: maps an address, certificate, token, JWT or password to identities, and closes connections
-//! whose credentials expire or are revoked.
+//! whose credentials expire or are revoked. The listeners do so for revoked certificates, because they have the chains.
 
 use std::{
     net::IpAddr,
@@ -20,7 +20,7 @@ mod service_accounts;
 
 pub(crate) use identity::{ADDRESS_SCHEME, is_one_of};
 use identity::{IDENTITIES_BYTES_MAX, Superusers, bytes};
-use jwt::{Claimed, JwtError};
+use jwt::{Claimed, JwtError, POLL_INTERVAL};
 pub(crate) use jwt::{JwtKeys, KeysError};
 pub(crate) use service_accounts::ServiceAccounts;
 
@@ -49,11 +49,13 @@ pub(crate) struct Principal {
     validity: Vec<Validity>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Validity {
     Until(SystemTime),
     /// Until the token with this hash is revoked.
     Token([u8; 32]),
+    /// Until this subject is removed from the service accounts.
+    Account(Arc<str>),
 }
 
 /// Maps connections and credentials to identities.
@@ -141,10 +143,7 @@ impl Authenticator {
             }
             "jwt" => {
                 let checked = self.check_jwt(&String::from_utf8_lossy(secret)).map_err(|error| error.to_string());
-                let claimed =
-                    checked.inspect_err(|error| log_rejection(&self.jwt_warning, transport, scheme, error))?;
-                let identities = self.superusers.of_token(scheme, &claimed.subject);
-                Ok(Principal { identities, validity: vec![Validity::Until(claimed.until)] })
+                checked.inspect_err(|error| log_rejection(&self.jwt_warning, transport, scheme, error))
             }
             _ => {
                 if self.is_wrong_super_password(credential) && self.guess_warning.is_due() {
@@ -161,14 +160,23 @@ impl Authenticator {
     }
 
     /// Accepts a token of the Kubernetes cluster or of the configured issuer.
-    fn check_jwt(&self, token: &str) -> Result<Claimed, JwtError> {
+    fn check_jwt(&self, token: &str) -> Result<Principal, JwtError> {
+        let principal = |claimed: &Claimed| Principal {
+            identities: self.superusers.of_token("jwt", &claimed.subject),
+            validity: vec![Validity::Until(claimed.until)],
+        };
         let now = SystemTime::now();
         let of_cluster = self.accounts.as_ref().map_or(Err(JwtError::NotConfigured), |ours| ours.check(token, now));
+        let of_cluster = of_cluster.map(|claimed| {
+            let mut account = principal(&claimed);
+            account.validity.push(Validity::Account(claimed.subject.into()));
+            account
+        });
         match &self.jwt {
             Some(keys) if of_cluster.is_err() => match keys.check(token, now) {
                 // The cluster's reason is the more useful one if only it knows the key.
                 Err(JwtError::Signature) if self.accounts.is_some() => of_cluster,
-                checked => checked,
+                checked => Ok(principal(&checked?)),
             },
             _ => of_cluster,
         }
@@ -196,10 +204,15 @@ impl Authenticator {
 
     /// Whether the principal's credentials have neither expired nor been revoked.
     pub(crate) fn is_valid(&self, principal: &Principal) -> bool {
-        principal.validity.iter().all(|validity| match validity {
+        principal.validity.iter().all(|validity| self.is_current(validity))
+    }
+
+    fn is_current(&self, validity: &Validity) -> bool {
+        match validity {
             Validity::Until(end) => SystemTime::now() < *end,
             Validity::Token(hash) => self.replica.read(|tree| tree.access().token(hash).is_some()),
-        })
+            Validity::Account(subject) => self.accounts.as_ref().is_some_and(|accounts| accounts.lists(subject)),
+        }
     }
 
     /// Whether `--operators` or `--super-digest` names one of these identities.
@@ -219,32 +232,31 @@ impl Authenticator {
     /// Cancels `disconnect` when a credential expires or is revoked. The session survives, so the client can resume it
     /// with a new credential.
     pub(super) fn disconnect_on_expiry(
-        &self,
+        self: &Arc<Self>,
         principal: &Principal,
         disconnect: &CancellationToken,
     ) -> Vec<AbortOnDropHandle<()>> {
         let watch = |validity: &Validity| {
             let disconnect = disconnect.clone();
-            AbortOnDropHandle::new(match *validity {
-                Validity::Until(end) => tokio::spawn(async move {
-                    tokio::time::sleep(time_until_disconnect(end)).await;
-                    disconnect.cancel();
-                }),
-                Validity::Token(hash) => {
-                    let replica = self.replica.clone();
-                    tokio::spawn(async move {
-                        let mut changes = replica.access_changes();
-                        while replica.read(|tree| tree.access().token(&hash).is_some()) {
-                            if changes.changed().await.is_err() {
-                                return;
-                            }
-                        }
-                        disconnect.cancel();
-                    })
-                }
-            })
+            let invalid = self.clone().until_invalid(validity.clone());
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                invalid.await;
+                disconnect.cancel();
+            }))
         };
         principal.validity.iter().map(watch).collect()
+    }
+
+    async fn until_invalid(self: Arc<Self>, validity: Validity) {
+        // A timer, so that a clock that is briefly wrong disconnects no client.
+        if let Validity::Until(end) = validity {
+            return tokio::time::sleep(time_until_disconnect(end)).await;
+        }
+        let mut changes = self.replica.access_changes();
+        while self.is_current(&validity) {
+            // The tree reports its changes, and files do not.
+            _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
+        }
     }
 }
 
@@ -274,7 +286,7 @@ impl Principal {
     pub(crate) fn tokens(&self) -> impl Iterator<Item = [u8; 32]> {
         self.validity.iter().filter_map(|validity| match validity {
             Validity::Token(hash) => Some(*hash),
-            Validity::Until(_) => None,
+            Validity::Until(_) | Validity::Account(_) => None,
         })
     }
 

@@ -138,6 +138,10 @@ impl ServiceAccounts {
         self.doubted_at.lock().is_some_and(|at| at.elapsed() < FETCH_WITHIN)
     }
 
+    pub(super) fn lists(&self, subject: &str) -> bool {
+        self.allowed.load().lists(subject)
+    }
+
     /// Verifies a token's signature and claims, and that its account is listed.
     pub(super) fn check(&self, token: &str, now: SystemTime) -> Result<Claimed, JwtError> {
         let allowed = self.allowed.load();
@@ -294,6 +298,32 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             timeout(POLL_INTERVAL * 2, accounts.refresh_accounts()).await.unwrap_err();
             assert!(lists("billing:web") && !lists("shop:web"), "{text}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn removing_an_account_disconnects_only_its_clients() {
+        let cluster = Signer::new();
+        let file = file("['shop:*']");
+        let accounts = Arc::new(trusting(&cluster, &file));
+        let replica = Arc::new(Replica::empty(quorate_tree::MemberId(1)));
+        let authenticator = Authenticator::new(Superusers::default(), None, replica);
+        let authenticator = Arc::new(Authenticator { accounts: Some(accounts.clone()), ..authenticator });
+        let clients = ["kept", "removed"].map(|name| {
+            let secret = token(&cluster, &format!("system:serviceaccount:shop:{name}"), "quorate.prod").into_bytes();
+            let credential = Credential { scheme: "token".into(), secret };
+            let principal = authenticator.of_credential(&credential, &Transport::default()).unwrap();
+            let disconnect = tokio_util::sync::CancellationToken::new();
+            let tasks = authenticator.disconnect_on_expiry(&principal, &disconnect);
+            (name, principal, disconnect, tasks)
+        });
+
+        std::fs::write(&file, "audience = 'quorate.prod'\naccounts = ['shop:kept']").unwrap();
+        timeout(POLL_INTERVAL * 3, accounts.refresh_accounts()).await.unwrap_err();
+
+        for (name, principal, disconnect, _tasks) in clients {
+            assert_eq!(authenticator.is_valid(&principal), name == "kept");
+            assert_eq!(disconnect.is_cancelled(), name == "removed");
         }
     }
 
