@@ -11,7 +11,7 @@ use std::{collections::HashMap, future::pending, sync::Arc};
 
 use parking_lot::Mutex;
 use quorate_proto::v1::{self, reply, request::Op, unwatch_request::Kind as UnwatchKind};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::outbox::{Entry, Outbox, Waiter};
 use crate::model::path;
@@ -78,7 +78,8 @@ struct Shared {
     watchers: usize,
     armed: Armed,
     fired: watch::Sender<Fired>,
-    tree: Option<broadcast::Sender<TreeChange>>,
+    /// The queues of recursive watchers. They grow on demand, whereas a broadcast channel allocates all of its slots.
+    queues: Vec<mpsc::Sender<TreeChange>>,
 }
 
 #[derive(Debug, Default)]
@@ -131,17 +132,10 @@ impl WatchTable {
             watchers: 0,
             armed: Armed::No,
             fired: watch::Sender::new(Fired::default()),
-            // A receiver that falls further behind gets a lag error.
-            tree: (kind == Kind::Recursive).then(|| broadcast::Sender::new(TREE_EVENTS_MAX)),
+            queues: Vec::new(),
         });
         shared.watchers += 1;
-        Watcher {
-            kind,
-            path: path.to_owned(),
-            fired: shared.fired.subscribe(),
-            tree: shared.tree.as_ref().map(broadcast::Sender::subscribe),
-            table: self.clone(),
-        }
+        Watcher { kind, path: path.to_owned(), fired: shared.fired.subscribe(), table: self.clone() }
     }
 
     fn leave(&self, kind: Kind, path: &str) {
@@ -225,9 +219,8 @@ impl WatchTable {
         // A resync applies only to the watch at its own path. A change applies to every watch above it.
         let mut at = Some(event.path.as_str());
         while let Some(above) = at {
-            if let Some(tree) = tables.of(Kind::Recursive).get(above).and_then(|shared| shared.tree.as_ref()) {
-                // It is fine if there is no receiver.
-                let _ = tree.send(TreeChange { kind, path: event.path.clone() });
+            if let Some(shared) = tables.of(Kind::Recursive).get_mut(above) {
+                shared.queues.retain(|queue| queue.try_send(TreeChange { kind, path: event.path.clone() }).is_ok());
             }
             at = if kind == v1::EventKind::Resync { None } else { path::parent(above) };
         }
@@ -319,11 +312,20 @@ pub(crate) struct Watcher {
     kind: Kind,
     path: String,
     pub(crate) fired: watch::Receiver<Fired>,
-    pub(crate) tree: Option<broadcast::Receiver<TreeChange>>,
     table: Arc<WatchTable>,
 }
 
 impl Watcher {
+    /// Returns the changes below a recursive watch from now on. The queue is closed when it overflows.
+    pub(crate) fn tree_changes(&self) -> mpsc::Receiver<TreeChange> {
+        let (sender, receiver) = mpsc::channel(TREE_EVENTS_MAX);
+        let mut tables = self.table.tables.lock();
+        let shared = tables.of(self.kind).get_mut(&self.path).expect("the watcher keeps its entry");
+        shared.queues.retain(|queue| !queue.is_closed());
+        shared.queues.push(sender);
+        receiver
+    }
+
     /// Completes when this client [hands over](WatchTable::hand_over) the sibling with this name. Cancel safe.
     pub(crate) fn handover(&self, name: &str) -> impl Future<Output = ()> + use<> {
         let parent = path::parent(&self.path).filter(|_| !name.is_empty());
@@ -427,8 +429,8 @@ mod tests {
     #[test]
     fn recursive_watch_receives_only_events_in_its_subtree() {
         let table = table();
-        let mut watcher = table.join(Kind::Recursive, "/a");
-        let tree = watcher.tree.as_mut().unwrap();
+        let watcher = table.join(Kind::Recursive, "/a");
+        let mut tree = watcher.tree_changes();
 
         table.event(event(v1::EventKind::Created, "/a/b/c"));
         table.event(event(v1::EventKind::Created, "/ab"));
@@ -439,6 +441,22 @@ mod tests {
         assert_eq!(tree.try_recv().unwrap().path, "/a/b/c");
         assert_eq!(tree.try_recv().unwrap(), TreeChange { kind: v1::EventKind::Resync, path: "/a".into() });
         assert!(tree.try_recv().is_err());
+    }
+
+    #[test]
+    fn only_the_queue_of_a_slow_recursive_watcher_overflows() {
+        let table = table();
+        let watcher = table.join(Kind::Recursive, "/a");
+        let slow = watcher.tree_changes();
+        let mut fast = watcher.tree_changes();
+
+        for _ in 0..=TREE_EVENTS_MAX {
+            assert!(!slow.is_closed());
+            table.event(event(v1::EventKind::DataChanged, "/a"));
+            fast.try_recv().unwrap();
+        }
+
+        assert!(slow.is_closed() && !fast.is_closed());
     }
 
     #[test]

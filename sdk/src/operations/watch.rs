@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
 use quorate_proto::v1::{self, reply, request::Op};
-use tokio::sync::{broadcast::error::RecvError, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::nodes::Node;
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
         children::{ChildList, ListOptions, list_children},
         core::Core,
         outbox::Shut,
-        watches::{Fired, Kind, Watcher},
+        watches::{Fired, Kind, TreeChange, Watcher},
     },
     error::{Error, Result},
     model::stat::stat_of,
@@ -140,7 +140,7 @@ impl<'a> WatchBuilder<'a> {
     pub fn recursive(self) -> WatchStream<TreeEvent> {
         self.stream(|client, path| {
             let watcher = client.core.watches.join(Kind::Recursive, &path);
-            stream::unfold(Some(Tree { client, path, watcher, armed: false, rest: Rest::new() }), |tree| async {
+            stream::unfold(Some(Tree { client, path, watcher, changes: None, rest: Rest::new() }), |tree| async {
                 let mut tree = tree?;
                 let item = tree.next().await;
                 let goes_on = item.is_ok() || !tree.client.core.is_shut();
@@ -473,7 +473,8 @@ struct Tree {
     client: Client,
     path: String,
     watcher: Watcher,
-    armed: bool,
+    /// `None` while the watch is not set.
+    changes: Option<mpsc::Receiver<TreeChange>>,
     rest: Rest,
 }
 
@@ -483,39 +484,33 @@ impl Tree {
         let strip = |path: &str| self.client.ns.strip(path).to_owned();
         loop {
             self.rest.take(&self.client.core).await;
-            let Watcher { tree, fired: events, .. } = &mut self.watcher;
-            let tree = tree.as_mut().expect("a recursive watcher has one");
-            if !self.armed {
-                events.borrow_and_update();
-                // The consumer's resync covers all buffered events.
-                *tree = tree.resubscribe();
+            let Some(changes) = &mut self.changes else {
+                self.watcher.fired.borrow_and_update();
+                let changes = self.watcher.tree_changes();
                 let mode = v1::WatchMode::PersistentRecursive.into();
                 let watch = Op::Watch(v1::WatchRequest { path: self.path.clone(), mode });
                 if let Err(error) = core.request(watch).await {
                     return Err(self.rest.after(error.map_path(&strip)));
                 }
                 self.rest.over();
-                self.armed = true;
+                self.changes = Some(changes);
                 return Ok(TreeEvent::Resync);
-            }
+            };
             let change = tokio::select! {
                 biased;
                 // The watch could not be restored on the new stream.
-                result = fired(&core, events, None) => {
+                result = fired(&core, &mut self.watcher.fired, None) => {
                     result?;
-                    self.armed = false;
+                    self.changes = None;
                     // Report the gap now, since setting the watch again may take a while.
                     return Ok(TreeEvent::Resync);
                 }
-                change = tree.recv() => change,
+                change = changes.recv() => change,
             };
-            let change = match change {
-                Ok(change) => change,
-                Err(RecvError::Lagged(_)) => {
-                    *tree = tree.resubscribe();
-                    return Ok(TreeEvent::Resync);
-                }
-                Err(RecvError::Closed) => unreachable!("a watcher keeps its entry"),
+            let Some(change) = change.filter(|_| !changes.is_closed()) else {
+                // The consumer's resync covers all buffered events.
+                *changes = self.watcher.tree_changes();
+                return Ok(TreeEvent::Resync);
             };
             return Ok(match change.kind {
                 v1::EventKind::Created => TreeEvent::Created(strip(&change.path)),

@@ -39,8 +39,10 @@ use crate::{
     waiters::{Wait, Waiters},
 };
 
-/// The estimated size of an empty view, with its tasks and watches.
+/// The estimated size of an empty view, with its tasks and its first watch.
 const VIEW_BYTES: usize = 16 << 10;
+/// The estimated size of each further subtree that a view watches.
+const ROOT_BYTES: usize = 5 << 10;
 /// The number of different responses that are kept per snapshot.
 const VARIANTS_MAX: usize = 16;
 const WAIT_DEFAULT: Duration = Duration::from_secs(60);
@@ -484,10 +486,11 @@ async fn follow<S: Source>(
 ) -> Result<(), ApiError> {
     // The revision of a view without nodes does not show when they were deleted.
     let opened_at = host.status().status.zxid.0;
+    let empty_bytes = VIEW_BYTES + ROOT_BYTES * S::roots(key).len().saturating_sub(1);
     let open = async {
         let inputs = Inputs::of::<S>(host, client, key).await?;
         let bytes = inputs.check()?;
-        account.resize(|_| VIEW_BYTES + bytes)?;
+        account.resize(|_| empty_bytes + bytes)?;
         Ok::<_, ApiError>((S::open(client, key).await?, inputs))
     };
     let (mut source, inputs) = timeout(REQUEST_TIMEOUT, open).await.map_err(|_| {
@@ -503,7 +506,7 @@ async fn follow<S: Source>(
         inputs.check()?;
         let (revision, mut value) = source.read();
         // A source also keeps data that is not in its value, such as overridden settings.
-        let bytes = VIEW_BYTES + S::bytes(&value).max(inputs.data_bytes());
+        let bytes = empty_bytes + S::bytes(&value).max(inputs.data_bytes());
         account.resize(|before| before.max(bytes))?;
         source.complete(&mut value).await;
         if last.as_ref().is_none_or(|last| last.value != value) {
