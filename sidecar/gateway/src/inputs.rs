@@ -20,10 +20,8 @@ impl Inputs {
         Self { host: host.clone(), subtrees, has_ephemerals: false }
     }
 
-    /// What a check of all applications reads.
-    pub(crate) fn of_applications(host: &Host) -> Self {
-        let subtrees = ["/services", "/jobs", "/config", "/config-status"].map(String::from).into();
-        Self { host: host.clone(), subtrees, has_ephemerals: true }
+    pub(crate) fn of_ephemerals(host: &Host) -> Self {
+        Self { host: host.clone(), subtrees: Vec::new(), has_ephemerals: true }
     }
 
     /// Omits what the access policy hides from `client`, so that another team's data cannot make its view too large.
@@ -47,11 +45,14 @@ impl Inputs {
 
     /// Returns the memory that loading takes, or fails if that is too much for one view.
     pub(crate) fn check(&self) -> Result<usize, ApiError> {
+        check_view_size(self.loading_bytes() as usize, Limits::of(&self.host))
+    }
+
+    pub(crate) fn loading_bytes(&self) -> u64 {
         // The data exists twice: as it was received, and as it was parsed.
         let totals = self.subtrees.iter().map(|path| self.host.subtree_totals(path));
         let ephemerals = if self.has_ephemerals { 2 * self.host.transient_bytes() } else { 0 };
-        let bytes = ephemerals + totals.map(|(nodes, data)| nodes * NODE_BYTES + 2 * data).sum::<u64>();
-        check_view_size(bytes as usize, Limits::of(&self.host))
+        ephemerals + totals.map(|(nodes, data)| nodes * NODE_BYTES + 2 * data).sum::<u64>()
     }
 }
 

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use opentelemetry::KeyValue;
 use parking_lot::Mutex;
-use quorate_reports::{Area, Findings, Problem, STUCK_AFTER, Severity, check_applications};
+use quorate_reports::{Area, Findings, Problem, STUCK_AFTER, Severity, Unchecked, jobs, locks, services, settings};
 use quorate_sidecar::internal::{
     gateway::{Plugin, StartError, Started},
     status::Role,
@@ -15,10 +15,10 @@ use quorate_sidecar::internal::{
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::{ApiError, Host, Principal, inputs::Inputs, pool::Pool};
+use crate::{Host, Principal, inputs::Inputs, pool::Pool};
 
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The interval is at least this multiple of a check's duration.
+/// A slow check lengthens the interval to this multiple of its duration.
 const PAUSE_PER_WORK: u32 = 20;
 const AREAS: [Area; 5] = [Area::Settings, Area::Jobs, Area::Services, Area::Locks, Area::Tasks];
 
@@ -58,26 +58,54 @@ pub(crate) async fn export(host: Host) {
         scraped.notified().await;
         let started = Instant::now();
         let found =
-            if host.is_ready() && host.status().status.role == Role::Leader { check(&host).await } else { None };
+            if host.is_ready() && host.status().status.role == Role::Leader { Some(check(&host).await) } else { None };
         *problems.lock() = found;
-        pause = INTERVAL.max(started.elapsed() * PAUSE_PER_WORK);
+        pause = (started.elapsed() * PAUSE_PER_WORK).clamp(INTERVAL, STUCK_AFTER);
     }
 }
 
-/// Returns `None` if the check fails. An area that was checked only in part counts as one problem.
-async fn check(host: &Host) -> Option<Vec<Problem>> {
+/// An area that could not be checked, or only in part, counts as one problem.
+async fn check(host: &Host) -> Vec<Problem> {
     let pool = Pool::new(host.clone(), TaskTracker::new(), None);
     let _stop = StopOnDrop(&pool);
-    let checking = async {
-        Inputs::of_applications(host).check()?;
-        let (client, admin) = (pool.reader(&Principal::sidecar())?, pool.admin(&Principal::sidecar()));
-        let findings = tokio::time::timeout(INTERVAL, check_applications(&client, &admin, STUCK_AFTER).boxed()).await;
-        findings.map_err(|_| ApiError::unavailable("the check timed out"))
-    };
-    let failed =
-        |error: &ApiError| tracing::warn!(%error, "failed to check the applications for `quorate_check_problems`");
-    let Findings { problems, unchecked } = checking.await.inspect_err(failed).ok()?;
-    Some(problems.into_iter().chain(unchecked.into_iter().map(Problem::from)).collect())
+    let mut findings = Findings::default();
+    match pool.reader(&Principal::sidecar()) {
+        Ok(client) => {
+            let admin = pool.admin(&Principal::sidecar());
+            let below = |root: &str| Inputs::new(host, vec![root.to_owned()]);
+            let mut finder = jobs::JobFinder::default();
+            // One at a time, so that their memory does not add up. Only one context of settings is loaded at once.
+            let services = read(host, below("/services"), services::list(&client).boxed()).await;
+            let jobs = read(host, below("/jobs"), jobs::list(&client, &mut finder, STUCK_AFTER).boxed()).await;
+            let locks =
+                read(host, Inputs::of_ephemerals(host), locks::list(&client, &admin, STUCK_AFTER).boxed()).await;
+            let settings = read(host, below("/config-status"), settings::report(&client).boxed()).await;
+            findings.add_applications(borrow(&settings), borrow(&jobs), borrow(&services), borrow(&locks));
+            findings.add_omissions(&client, finder.is_partial()).await;
+        }
+        Err(error) => findings.unchecked = AREAS.map(|area| Unchecked { area, reason: error.to_string() }).into(),
+    }
+    for Unchecked { area, reason } in &findings.unchecked {
+        tracing::warn!(
+            area = area.name(),
+            error = reason,
+            "failed to check the applications for `quorate_check_problems`"
+        );
+    }
+    findings.problems.into_iter().chain(findings.unchecked.into_iter().map(Problem::from)).collect()
+}
+
+/// A report is short-lived, so it may use the memory that is set aside for a second copy of the tree.
+async fn read<T>(host: &Host, inputs: Inputs, report: BoxFuture<'_, quorate_recipes::Result<T>>) -> Result<T, String> {
+    if inputs.loading_bytes() > host.budget().tree() + host.budget().reserve() {
+        return Err("the data is too large; run `quorate check` instead, or raise --memory-limit".into());
+    }
+    let report = tokio::time::timeout(INTERVAL, report).await.map_err(|_| "the check timed out")?;
+    report.map_err(|error| error.to_string())
+}
+
+fn borrow<T>(report: &Result<T, String>) -> Result<&T, String> {
+    report.as_ref().map_err(Clone::clone)
 }
 
 struct StopOnDrop<'a>(&'a Pool);
