@@ -26,13 +26,15 @@ struct Counts {
 pub(crate) enum Wait {
     /// A change in one of this many views.
     Views(usize),
-    /// The grant or the loss of a lock.
+    /// The grant of a lock.
     Lock,
+    /// The loss of a lock.
+    Renewal,
 }
 
 /// Counts a waiting request until it is dropped.
-pub(crate) struct WaitPermit<'a> {
-    waiters: &'a Waiters,
+pub(crate) struct WaitPermit {
+    waiters: Waiters,
     address: IpAddr,
     weight: usize,
 }
@@ -42,11 +44,12 @@ impl Waiters {
         Self { host, counts: Arc::default() }
     }
 
-    pub(crate) fn admit(&self, caller: &Principal, wait: Wait) -> Result<WaitPermit<'_>, ApiError> {
-        // Locks get more of the connections, so that blocking queries cannot prevent waiting for one.
+    pub(crate) fn admit(&self, caller: &Principal, wait: Wait) -> Result<WaitPermit, ApiError> {
+        // Blocking queries cannot prevent waiting for a lock, and neither of them can displace a holder.
         let (sixteenths, weight) = match wait {
             Wait::Views(views) => (12, views.div_ceil(VIEWS_PER_CONNECTION)),
             Wait::Lock => (13, 1),
+            Wait::Renewal => (14, 1),
         };
         let check = |count: usize, connections: usize, scope: &str| {
             let max = (connections.saturating_mul(sixteenths) / 16).max(1);
@@ -65,11 +68,11 @@ impl Waiters {
         }
         counts.total += weight;
         *counts.by_address.entry(address).or_default() += 1;
-        Ok(WaitPermit { waiters: self, address, weight })
+        Ok(WaitPermit { waiters: self.clone(), address, weight })
     }
 }
 
-impl Drop for WaitPermit<'_> {
+impl Drop for WaitPermit {
     fn drop(&mut self) {
         let mut counts = self.waiters.counts.lock();
         counts.total -= self.weight;

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{contender::Contender, loss::LossReason, store::Store};
-use crate::{ApiError, Gateway, Pooled, Principal};
+use crate::{ApiError, Gateway, Pooled, Principal, waiters::WaitPermit};
 
 /// How long a request waits for the ensemble to confirm a queue entry or a release.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,6 +92,8 @@ pub(super) struct Hold {
     state: watch::Sender<State>,
     release: CancellationToken,
     reported: Mutex<Reported>,
+    /// A caller whose renewals wait needs a connection between them too.
+    pub(super) permit: Mutex<Option<WaitPermit>>,
 }
 
 /// What the responses have reported to the caller.
@@ -171,6 +173,7 @@ impl Hold {
             state,
             release: CancellationToken::new(),
             reported: Mutex::default(),
+            permit: Mutex::default(),
         }
     }
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 use axum::{
     Router,
     extract::{Request, State},
+    http::header::CONNECTION,
     middleware::{self, Next},
-    response::Response,
+    response::{IntoResponse as _, Response},
     routing::post,
 };
 use quorate_recipes::{FencingToken, HolderInfo, inspect, tagged::Tag};
@@ -94,8 +95,9 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
     let target = Target { path: request.path, kind: request.kind.unwrap_or(Kind::Lock), ttl };
     let wait = Duration::from_millis(request.wait_ms.unwrap_or(0).min(WAIT_MS_MAX));
     let key = key(&holds, principal.clone(), &request.id).await?;
-    let may_wait = !wait.is_zero() && holds.may_wait(&key);
-    let _permit = may_wait.then(|| holds.gateway.waiters().admit(&principal, Wait::Lock)).transpose()?;
+    // A lock is granted only while a connection is left for its renewals.
+    let purpose = if wait.is_zero() { Wait::Renewal } else { Wait::Lock };
+    let _permit = holds.may_wait(&key).then(|| holds.gateway.waiters().admit(&principal, purpose)).transpose()?;
     let hold = holds.enter(key, &request.id, target, holder, wait)?;
     let host = holds.gateway.host();
     let mut changes = host.permission_changes();
@@ -120,12 +122,23 @@ struct Renew {
     wait_ms: Option<u64>,
 }
 
-async fn renew(State(holds): State<Holds>, Caller(principal): Caller, Json(request): Json<Renew>) -> Reply<Lease> {
-    let permit = holds.gateway.waiters().admit(&principal, Wait::Lock);
-    let wait_ms = request.wait_ms.unwrap_or(0).min(if permit.is_ok() { WAIT_MS_MAX } else { SHORT_WAIT_MS });
-    let key = key(&holds, principal, &request.id).await?;
+async fn renew(
+    State(holds): State<Holds>,
+    Caller(principal): Caller,
+    Json(request): Json<Renew>,
+) -> Result<Response, ApiError> {
+    let key = key(&holds, principal.clone(), &request.id).await?;
     let hold = holds.find_to_renew(&key, &request.id)?;
-    hold.renew(Duration::from_millis(wait_ms)).await.map(axum::Json)
+    let renew = async |wait_ms| hold.renew(Duration::from_millis(wait_ms)).await.map(axum::Json);
+    let Some(wait_ms @ 1..) = request.wait_ms else { return Ok(renew(0).await?.into_response()) };
+    let kept = hold.permit.lock().take();
+    let Ok(permit) = kept.map_or_else(|| holds.gateway.waiters().admit(&principal, Wait::Renewal), Ok) else {
+        // A burst can acquire more locks than there are connections. Those take turns with all other callers.
+        return Ok(([(CONNECTION, "close")], renew(wait_ms.min(SHORT_WAIT_MS)).await).into_response());
+    };
+    let lease = renew(wait_ms).await;
+    *hold.permit.lock() = Some(permit);
+    Ok(lease.into_response())
 }
 
 #[derive(Deserialize)]

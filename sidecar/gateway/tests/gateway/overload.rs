@@ -15,6 +15,7 @@ use crate::harness::{Harness, Http, Reply, eventually};
 const CONNECTIONS: usize = 102;
 const BLOCKING_QUERIES: usize = 76;
 const WAITING_REQUESTS: usize = 82;
+const WAITING_RENEWALS: usize = 89;
 
 async fn start() -> Harness {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).memory_limit(32 << 20);
@@ -62,6 +63,35 @@ async fn waiting_requests_and_idle_connections_leave_space_for_renewals() {
     drop(queries);
     let short = format!("{query}&wait_ms=1");
     eventually("a query to be admitted", async || (http.get(&short).await.status == 200).then_some(())).await;
+}
+
+#[tokio::test]
+async fn locks_are_refused_once_their_renewals_need_all_connections() {
+    let h = start().await;
+    let http = h.http(1);
+    let acquire = |id: usize| {
+        let body = json!({ "id": id.to_string(), "path": format!("/{id}"), "ttl_ms": 60_000 });
+        http.post("/api/v1/locks/acquire", body)
+    };
+    let renew =
+        |id: usize, wait_ms: u64| http.post("/api/v1/locks/renew", json!({ "id": id.to_string(), "wait_ms": wait_ms }));
+    // Renewals that do not wait need no connection of their own.
+    for id in 0..CONNECTIONS {
+        acquire(id).await.ok();
+        renew(id, 0).await.ok();
+    }
+
+    for id in 0..CONNECTIONS {
+        let reply = renew(id, 1).await;
+        assert_eq!(reply.status, 200);
+        assert_eq!(reply.headers.contains_key("connection"), id >= WAITING_RENEWALS, "{id}");
+    }
+
+    assert_limit(&acquire(CONNECTIONS).await, "89 waiting requests");
+    acquire(0).await.ok();
+    assert!(!renew(0, 1).await.headers.contains_key("connection"));
+    http.post("/api/v1/locks/release", json!({ "id": "0" })).await.ok();
+    eventually("a free connection", async || (acquire(CONNECTIONS).await.status == 200).then_some(())).await;
 }
 
 #[tokio::test]
