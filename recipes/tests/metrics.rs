@@ -134,3 +134,34 @@ async fn mistakes_with_a_unix_socket_are_logged() {
     assert_eq!(logs::count(&["WARN", "the client certificate is not used on a Unix socket"]), 1);
     eventually("the warning", async || logs::count(&["WARN", "no crash detection", "/missing/"]) > 0).await;
 }
+
+#[tokio::test]
+async fn counters_of_alerts_exist_before_their_first_event() {
+    let ensemble = TestEnsemble::start(1).await.unwrap();
+    let recorder = quorate::metrics::PrometheusRecorder::default();
+    let client = Client::builder(ensemble.endpoints()).recorder(recorder.clone()).connect().await.unwrap();
+    let value =
+        |series: &str| recorder.render().lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<u64>().ok());
+    let counters = [
+        r#"quorate_lock_lost_total{reason="node_deleted",recipe="lock"}"#,
+        r#"quorate_task_runs_total{kind="lock",name="orders",outcome="lost"}"#,
+    ];
+
+    let locks = Locks::new(&client, "/locks").unwrap().name("orders");
+    assert_eq!(counters.map(value), [Some(0); 2], "{}", recorder.render());
+
+    let evictor = client.clone();
+    let evicted = locks.run("a", |lock| async move {
+        evictor.delete(lock.path()).await?;
+        std::future::pending::<anyhow::Result<()>>().await
+    });
+    soon("the loss", evicted).await.unwrap_err();
+    eventually("the first events", async || counters.map(value) == [Some(1); 2]).await;
+
+    let job = quorate_recipes::job::Job::builder(&client, "/report").name("report").cron("-", "UTC").build().unwrap();
+    let is_declared = async || value(r#"quorate_job_skipped_total{name="report"}"#) == Some(0);
+    tokio::select! {
+        result = job.run(CancellationToken::new(), |_| async { anyhow::Ok(()) }) => panic!("{result:?}"),
+        () = eventually("the job's counter", is_declared) => {}
+    }
+}

@@ -454,6 +454,21 @@ pub enum LostReason {
 }
 
 impl LostReason {
+    #[doc(hidden)]
+    pub const ALL: &[Self] = &[
+        Self::SessionExpired,
+        Self::LocalDeadline,
+        Self::NodeDeleted,
+        Self::Revoked,
+        Self::Disregarded,
+        Self::Auth,
+        Self::OtherEnsemble,
+        Self::ClientClosed,
+        Self::Protocol,
+        Self::PermissionDenied,
+        Self::Unobservable,
+    ];
+
     /// Returns a stable `snake_case` identifier for use in metrics and scripts.
     pub fn name(self) -> &'static str {
         match self {

@@ -79,6 +79,10 @@ pub type Labels<'a> = &'a [(&'static str, &'a str)];
 ///         println!("{name} {labels:?} +1");
 ///     }
 ///
+///     fn declare_counter(&self, name: &'static str, labels: Labels<'_>) {
+///         println!("{name} {labels:?} +0");
+///     }
+///
 ///     fn gauge(&self, name: &'static str, value: u64, labels: Labels<'_>) {
 ///         println!("{name} {labels:?} {value}");
 ///     }
@@ -95,6 +99,10 @@ pub trait Recorder: fmt::Debug + Send + Sync + 'static {
     /// Increments a counter by one.
     fn count(&self, name: &'static str, labels: Labels<'_>);
 
+    /// Starts a counter at zero, unless it exists, so that an alert on its increase sees the first event. The default does
+    /// nothing.
+    fn declare_counter(&self, _name: &'static str, _labels: Labels<'_>) {}
+
     /// Sets a gauge.
     fn gauge(&self, name: &'static str, value: u64, labels: Labels<'_>);
 
@@ -105,6 +113,10 @@ pub trait Recorder: fmt::Debug + Send + Sync + 'static {
 impl<R: Recorder + ?Sized> Recorder for Arc<R> {
     fn count(&self, name: &'static str, labels: Labels<'_>) {
         R::count(self, name, labels);
+    }
+
+    fn declare_counter(&self, name: &'static str, labels: Labels<'_>) {
+        R::declare_counter(self, name, labels);
     }
 
     fn gauge(&self, name: &'static str, value: u64, labels: Labels<'_>) {
@@ -130,6 +142,13 @@ impl Metrics {
     pub fn count(&self, name: &'static str, labels: Labels<'_>) {
         if let Some(recorder) = &self.0 {
             recorder.count(name, labels);
+        }
+    }
+
+    /// See [`Recorder::declare_counter`].
+    pub fn declare_counter(&self, name: &'static str, labels: Labels<'_>) {
+        if let Some(recorder) = &self.0 {
+            recorder.declare_counter(name, labels);
         }
     }
 

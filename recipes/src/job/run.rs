@@ -132,6 +132,7 @@ impl Job {
     ) -> Result<()> {
         let settings = self.current();
         let client = self.settings.queue.client();
+        client.metrics().declare_counter("quorate.job.skipped", &[("name", &settings.name)]);
         let was_permitted = self.was_permitted.load(Ordering::Relaxed);
         let Some(record) = shutdown.run_until_cancelled(settings.first_record(supervisor, was_permitted)).await else {
             return Ok(());

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     Hold, HoldState, Live, Result, paths,
+    queue::losses,
     request::RequestRecord,
     task::{Attempt, Ended, OnOverrun, StopPolicy, Supervisor, TaskKind},
 };
@@ -76,6 +77,7 @@ impl Locks {
         let root = root.into();
         paths::validate(&root)?;
         paths::validate(&paths::join(&root, &"%".repeat(NAME_BYTES_MAX)))?;
+        losses::declare(client, "lock");
         Ok(Self {
             client: client.clone(),
             wait: WAIT_DEFAULT,
@@ -98,6 +100,7 @@ impl Locks {
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.supervisor = Supervisor::new(&self.client, TaskKind::Lock, &name.into());
+        self.supervisor.declare_counters();
         self
     }
 
@@ -295,6 +298,8 @@ impl Locks {
         let release = wait.is_zero().then(Deletions::default);
         let client =
             release.as_ref().map_or_else(|| self.client.clone(), |release| track_deletions(&self.client, release));
+        // Not at creation, because a name may replace the root in the labels.
+        self.supervisor.declare_counters();
         Admission {
             mutexes: keys.0.iter().map(|key| self.mutex_with(&client, key)).collect(),
             client,

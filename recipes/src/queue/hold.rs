@@ -630,7 +630,7 @@ impl Hold {
         let held_for = client.clock().now().saturating_duration_since(*since);
         client.metrics().observe("quorate.lock.hold.duration", held_for, &[("recipe", recipe)]);
         if let Some(reason) = loss {
-            client.metrics().count("quorate.lock.lost", &[("recipe", recipe), ("reason", reason.name())]);
+            super::losses::count(client, recipe, reason);
         }
     }
 }

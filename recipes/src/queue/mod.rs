@@ -18,6 +18,7 @@ mod found;
 mod hold;
 mod holder;
 mod join;
+pub(crate) mod losses;
 mod monitor;
 mod name;
 mod options;
@@ -129,6 +130,7 @@ impl WaitQueue {
     pub(crate) fn new(client: &Client, path: impl Into<String>, label: Label, recipe: &'static str) -> Result<Self> {
         let path = path.into();
         paths::validate(&path)?;
+        losses::declare(client, recipe);
         let shared = Arc::new(Shared { path, parent: ParentHint::default(), was_busy: AtomicBool::new(false) });
         Ok(Self { client: client.clone(), label, recipe, tag: None, description: None, id: None, shared })
     }

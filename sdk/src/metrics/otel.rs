@@ -50,10 +50,8 @@ impl OtelRecorder {
             histograms: Mutex::default(),
         }
     }
-}
 
-impl Recorder for OtelRecorder {
-    fn count(&self, name: &'static str, labels: Labels<'_>) {
+    fn add(&self, name: &'static str, increment: u64, labels: Labels<'_>) {
         let mut counters = self.counters.lock();
         let counter = counters.entry(name).or_insert_with(|| {
             self.meter
@@ -61,7 +59,17 @@ impl Recorder for OtelRecorder {
                 .with_description(description(name).unwrap_or_default())
                 .build()
         });
-        counter.add(1, &attributes(labels));
+        counter.add(increment, &attributes(labels));
+    }
+}
+
+impl Recorder for OtelRecorder {
+    fn count(&self, name: &'static str, labels: Labels<'_>) {
+        self.add(name, 1, labels);
+    }
+
+    fn declare_counter(&self, name: &'static str, labels: Labels<'_>) {
+        self.add(name, 0, labels);
     }
 
     fn gauge(&self, name: &'static str, value: u64, labels: Labels<'_>) {

@@ -59,6 +59,10 @@ impl Recorder for PrometheusRecorder {
         self.update(name, Kind::Counter, labels, |series| series.value += 1);
     }
 
+    fn declare_counter(&self, name: &'static str, labels: Labels<'_>) {
+        self.update(name, Kind::Counter, labels, |_| ());
+    }
+
     fn gauge(&self, name: &'static str, value: u64, labels: Labels<'_>) {
         self.update(name, Kind::Gauge, labels, |series| series.value = value);
     }
