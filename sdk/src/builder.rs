@@ -287,6 +287,15 @@ impl ClientBuilder {
     ///
     /// The leader expires a session when the timeout plus an eighth has passed since the last renewal, because members
     /// limit how often they forward renewals.
+    ///
+    /// A client stays with its server while replies arrive or an upload proceeds. At 5 Mbit/s, a cache, settings or a
+    /// service view of 3 MB load in about the time that the link needs, and the client keeps its locks. Below about 2
+    /// Mbit/s, a large upload can make the client reconnect and resend its pending writes.
+    ///
+    /// Heartbeats share the connection, so the data that is in flight at one time must cross the link within about half
+    /// of the session timeout. A view reads up to 64 nodes at a time. If the link needs longer, the client reconnects
+    /// before its lease expires, which keeps its session and locks. It resends the unanswered requests, which can time
+    /// out. A view starts over, and stays stale or fails to start. For such a link, raise the session timeout.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = Ok(timeout);
         self

@@ -52,6 +52,11 @@ pub enum Error {
     ///
     /// The client logs which identity lacks which permission. With
     /// [`ClientBuilder::explain_denials`](crate::ClientBuilder::explain_denials), the error says so instead.
+    ///
+    /// While a permission is withdrawn, data and children watches and election observers yield this error, and
+    /// afterwards the current state. Waiters leave their queues. Views omit an unreadable node below a readable root,
+    /// unless it is a setting in use. Registrations retry changes of health, but `set_status` and `update` fail. Below
+    /// feature level 5, `release` and `deregister` fail too, and are retried in the background.
     NoAuth {
         /// The requested path. With `explain_denials`, a newline and the server's explanation can follow.
         path: String,
@@ -229,6 +234,8 @@ impl Error {
     /// assert_eq!(error.summary(), "cannot delete node /a; b: it has children");
     /// assert_eq!(error.hint(), Some("delete them first, or delete recursively"));
     /// ```
+    ///
+    /// Do not parse the text, which can change.
     pub fn summary(&self) -> String {
         self.parts().0
     }

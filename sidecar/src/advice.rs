@@ -1,4 +1,7 @@
 //! Errors as a cause and a hint, and the hints that several errors share.
+//!
+//! A gRPC status has the two parts in the metadata keys `cause` and `hint` of a `google.rpc.ErrorInfo`, unless its
+//! message exceeds 1 KiB. Advice from a nested storage or TLS error remains part of the cause.
 
 use std::fmt::{self, Display};
 

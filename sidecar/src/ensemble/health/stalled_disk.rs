@@ -2,6 +2,10 @@
 //!
 //! Any change of leader blocks Raft until the disk has stored a vote. No session can be renewed here meanwhile, so the
 //! clients are disconnected while they still have time to move.
+//!
+//! Under the same leader, the member serves from memory until 8 MiB of writes wait for its disk. Once it stops serving,
+//! it disconnects its clients within half of their session timeout, or within a second after a change of leader. Its
+//! liveness probe fails after 30 s.
 
 use std::{sync::Arc, time::Duration};
 
