@@ -12,6 +12,24 @@
 //! let stream = connector.connect(tokio::net::TcpStream::connect("q1:7101").await?, "q1").await?;
 //! # Ok(()) }
 //! ```
+//!
+//! # File formats
+//!
+//! Files are PEM, or DER if they hold a single item. The certificate and its intermediate CAs can be in any order, and
+//! the key can be in the same file. An intermediate that is only in the CA file is added to the chain. A damaged
+//! section is an error, so to disable a certificate, start each of its lines with `#`.
+//!
+//! A certificate that is itself in the CA file is trusted directly, so self-signed certificates work. An X.509 version
+//! 1 certificate is accepted only from a client, and only if its issuer is in the CA file.
+//!
+//! # Certificate revocation lists
+//!
+//! - A certificate is rejected if any CRL of its issuer lists it. To release a certificate from hold, remove the older
+//!   CRLs.
+//! - Revoking an intermediate CA rejects everything it issued, even if the intermediate is in the CA file. The CA that
+//!   revoked it must be trusted too.
+//! - Certificates from a CA without a CRL are accepted, and a CRL keeps applying after its next update time.
+//! - If CRLs carry a CA's name but none has its signature, all certificates of that CA are rejected.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

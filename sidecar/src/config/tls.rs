@@ -1,4 +1,13 @@
 //! The TLS and authentication settings of a member.
+//!
+//! With `sslQuorum=true`, a member does not start unless its stores meet the requirements. Without it, a member whose
+//! peer address is on loopback, or that runs with `--insecure`, starts anyway. If its stores work only for clients, it
+//! uses plaintext with other members. If a store is unusable and there is also a plaintext client port, it disables TLS
+//! until a restart.
+//!
+//! If members do not use `ssl.keyStore` with each other, `ssl.trustStore` need not contain the CA of its certificate.
+//! However, if the trust store verified the current certificate, a reload is refused unless it also verifies the new
+//! one.
 
 use std::{
     path::{Path, PathBuf},

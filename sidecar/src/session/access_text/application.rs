@@ -2,6 +2,10 @@
 //!
 //! Only the expanded grants are replicated, so members of every version enforce them identically, and a later version
 //! grants nothing more until an operator applies the policy again.
+//!
+//! - A name can contain slashes, but a policy cannot have both `shop` and `shop/web`, because the first would cover the
+//!   second.
+//! - An application cannot be named `application`, or contain `,`, `*`, `%` or `.quorate-history`.
 
 use quorate_tree::{Grant, Path};
 

@@ -2,6 +2,10 @@
 //!
 //! Any pod can request a token for any audience, so only the accounts that a file lists are accepted. The `iss` claim
 //! is not compared: the keys already identify the cluster, whose issuer can change while older tokens are still valid.
+//!
+//! The keys are fetched with the pod's own token, which needs no role, every minute and when a token has an unknown
+//! key. For the next 3 s, rejected tokens get a retryable error. The keys are saved in the data directory, so only a
+//! server that has never fetched them needs the API server to start.
 
 use std::{
     path::{Path, PathBuf},
