@@ -5,6 +5,10 @@
 //! keep working after the limit was lowered.
 //!
 //! The client's server decides from its own replica, so the writes in flight on other servers can overshoot the budget.
+//!
+//! Each session may use 1/64 of the reserve for empty containers and quotas. It may use 1/256 for empty persistent
+//! nodes, status overrides and updates of up to 16 KiB, until half of the reserve is used. It regains both allowances
+//! by creating ephemeral nodes.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
