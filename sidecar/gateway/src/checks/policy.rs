@@ -1,6 +1,10 @@
 //! Decides which addresses a probe may connect to, so that checks cannot be used as a request proxy.
 //!
 //! The policy judges addresses and never names. The prober connects to exactly the address that was judged.
+//!
+//! Link-local, multicast and unspecified addresses and the sidecar's own ports are always refused. A forbidden IP
+//! address gets 403, and a host name is checked at each probe. Probes use no proxy and send no client certificate, and
+//! response bodies are discarded.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -28,6 +28,7 @@ use super::{
 };
 use crate::{ApiError, Host};
 
+/// Further probes wait.
 const IN_FLIGHT_MAX: usize = 256;
 /// The requests of one probe that follows redirects.
 const REQUESTS_MAX: usize = 10;

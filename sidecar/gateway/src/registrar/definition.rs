@@ -1,4 +1,9 @@
 //! An instance with its checks as users write it, and its validated form.
+//!
+//! Among several addresses of its host, the sidecar prefers that of its route to the members. A repeated registration
+//! of the same service and port keeps its address while that interface is up, even if the routes change or the sidecar
+//! restarts, unless it is a container bridge such as `docker0`. A file's address is chosen when the file changes or the
+//! sidecar starts.
 
 use std::{
     collections::BTreeMap,

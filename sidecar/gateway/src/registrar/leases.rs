@@ -2,6 +2,16 @@
 //!
 //! Leases are not stored. After a restart, the workers that have yet to repeat their registration count as one lease. An
 //! instance is never removed just because its leases have expired, since its workers may merely be stalled.
+//!
+//! - A repeat keeps a status override, and reports for the `ttl_ms` checks, which fail while any worker reports a
+//!   failure. It reports for a check with an `id` only if it has `passing`.
+//! - A killed worker counts until its lease expires. If the others have deregistered by then, the instance is removed.
+//! - If all leases expire after an earlier deregistration, the instance is removed once a check fails, or if it has
+//!   none.
+//! - After its port was unreachable, the instance returns only after a repeat, because another program may have the
+//!   port.
+//! - The newest definition of a remaining worker applies. A request without `worker` has effect until the next repeat.
+//! - After a restart, a removal can take 10 s. Another restart in that time leaves the instance to its checks.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,4 +1,14 @@
 //! What this sidecar knows about one of its instances.
+//!
+//! A new instance that a program registers at its own address displaces a dead one with the same address and port if:
+//!
+//! - The sidecar has seen the old instance unreachable. One program may register several services at one port, so an
+//!   equal address alone proves nothing.
+//! - The port began to respond again at most a minute ago.
+//! - The program has another identity, or it is a remote caller and the old instance had passed a check.
+//!
+//! A restart of the sidecar does not reset the time until a dead instance is removed, unless `--deregister-on-stop` is
+//! set. After a restart, a removal still needs one more failed probe, or one TTL, up to 30 s, without a renewal.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

@@ -2,6 +2,9 @@
 //!
 //! It does no I/O, and time is a parameter. The reason of a failure is fixed at the transition, so the status changes only
 //! when a check starts or stops failing.
+//!
+//! An instance that keeps going down returns more slowly: from its third outage within ten minutes, it must pass for
+//! 30 s without a failure. A probe that the sidecar cannot start is not the program's fault, and does not count.
 
 mod state;
 
@@ -22,6 +25,7 @@ const FLAP_RECOVERY: Duration = Duration::from_secs(30);
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
 /// The longest time that a restart adds to a TTL, for a renewal that found the sidecar down.
 const GRACE_MAX: Duration = Duration::from_secs(30);
+/// A longer note or output of a TTL report is truncated.
 const NOTE_BYTES_MAX: usize = 4_096;
 
 /// The state of all checks of one instance.

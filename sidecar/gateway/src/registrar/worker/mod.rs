@@ -2,6 +2,16 @@
 //!
 //! A request takes effect, and its checks start, only after the tree has accepted a write in the caller's session. A
 //! record from a file, from before a restart or from an outage has no caller to answer, so it stays pending and is retried.
+//!
+//! Without a quorum, two kinds of request for a caller's own services in Consul's format are stored:
+//!
+//! - Deregistrations. After a long outage, the instance stays listed for another 10 s.
+//! - Registrations, changes and the start of maintenance mode, if no access policy is enforced and the caller may
+//!   administer the ensemble, as trusted plaintext clients may. A registration that the ensemble then rejects is
+//!   dropped after ten minutes.
+//!
+//! After a restart without a quorum, renewals count, but probes wait. While the caller lacks its permission, the status
+//! is not written, but it can still deregister.
 
 mod leases;
 mod requests;
