@@ -2,6 +2,11 @@
 //!
 //! An ephemeral node may be a lock, so a new ensemble drops it and delays its creation. A registration is not exclusive,
 //! and callers fail without it. It is therefore created immediately, and a retained copy represents it until then.
+//!
+//! Callers use the copies, and Rust views and `GET instances` report them as stale. A Rust view that was already
+//! running keeps its own instances instead, until one grace period after the wait. During the wait, an HTTP or DNS
+//! query for a service without instances gets 503 or `SERVFAIL` rather than an empty response. A stopped instance stays
+//! in views for one grace period after its copy is deleted.
 
 use serde::{Deserialize, de::IgnoredAny};
 

@@ -7,6 +7,10 @@
 //!
 //! Limits: a delayed write keeps its slot in the session's queue, and blocks no other session. A session is not read
 //! further while its delayed writes cost [`COST_MAX`].
+//!
+//! The wait starts when the ensemble first accepts writes. It lasts for the longest session timeout that the leader
+//! allows or the restored state has, plus an eighth (at least 2.5 s). If a caller's own wait elapses first, an HTTP
+//! lock responds with 503, and `quorate lock` exits with code 7.
 
 use std::time::Duration;
 

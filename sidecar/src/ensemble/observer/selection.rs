@@ -1,5 +1,12 @@
 //! Decides when an observer changes its upstream. The current one stays connected until both streams to its successor
 //! are open.
+//!
+//! With the default election timeout, it switches after 1.2 s of silence, about 1.5 s after a client's heartbeat has
+//! started to wait for an entry, or after about 3 s of lagging without any entry. It becomes not ready after 1.8 s
+//! without an upstream. Its clients reconnect if it needs a snapshot.
+//!
+//! A full server redirects new observers to its relays, and makes room for a new relay. When a slot becomes free closer
+//! to the members, an observer moves up within 40 s per level, and its clients stay connected.
 
 use std::{io, time::Duration};
 
