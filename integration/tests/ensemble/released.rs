@@ -58,7 +58,9 @@ const V0_5: Sample =
     Sample { commit: "655f3466", backup: "snapshots/0000000000000002-00000000000001d5.snap", backup_zxid: 468 };
 const V0_6: Sample =
     Sample { commit: "c7323e47", backup: "snapshots/0000000000000003-00000000000001d6.snap", backup_zxid: 468 };
-const SAMPLES: [Sample; 5] = [V0_2, V0_3, V0_4, V0_5, V0_6];
+const V0_7: Sample =
+    Sample { commit: "e825d3b3", backup: "snapshots/0000000000000002-00000000000001d3.snap", backup_zxid: 467 };
+const SAMPLES: [Sample; 6] = [V0_2, V0_3, V0_4, V0_5, V0_6, V0_7];
 
 /// The sample of a version after 0.1.0.
 #[derive(Clone, Copy)]
@@ -428,9 +430,30 @@ fn backups_verify_and_restore_whole() {
 #[test]
 #[ignore = "scripts/released runs it"]
 fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
-    for sample in SAMPLES {
+    for sample in [V0_2, V0_3, V0_4, V0_5, V0_6] {
         upgrade_and_roll_back(sample);
     }
+}
+
+#[test]
+#[ignore = "scripts/released runs it"]
+fn upgrade_from_0_7_can_be_rolled_back_until_it_is_finished() {
+    upgrade_and_roll_back(V0_7);
+
+    let released = released_binary(V0_7.commit);
+    on_sample_ports(options(), async |cluster| {
+        restore(cluster, V0_1).await?;
+        cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
+        cluster.all_ready().await?;
+        let admin = Admin::new([cluster.endpoint(1)])?;
+        ensure!(eventually("the level of 0.7.0", SOON, || admin.finish_upgrade()).await?.level == 7);
+        for id in [1, 2] {
+            cluster.stop(id).await?;
+            cluster.start(id).await?;
+            cluster.all_ready().await?;
+        }
+        an_upgrade_is_finished_by_all(cluster, &released).await
+    });
 }
 
 fn upgrade_and_roll_back(sample: Sample) {
@@ -534,7 +557,7 @@ fn released_sdks_and_the_queue_commands_exclude_each_other() {
             anyhow::Ok(())
         };
 
-        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit, V0_6.commit];
+        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit, V0_6.commit, V0_7.commit];
         tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
         Ok(())
     });
