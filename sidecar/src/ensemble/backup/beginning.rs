@@ -59,12 +59,28 @@ impl Registrations {
 /// The maximum tolerated clock skew between two machines.
 const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 
-/// The zxid of a clock that was never set counts from here, which a bootstrapped ensemble does not reach.
-const CLOCK_ZXID_MIN: u64 = 1 << 48;
+/// The zxid of 1 January 2025. A clock that is earlier is wrong, whatever the data contains.
+const EARLIEST: Zxid = Zxid(1_735_689_600 * ZXIDS_PER_SECOND);
 
 fn zxid_at(now_ms: i64) -> Zxid {
-    let zxid = now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000;
-    Zxid(if zxid < CLOCK_ZXID_MIN { CLOCK_ZXID_MIN + zxid } else { zxid })
+    Zxid(now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000)
+}
+
+/// Data that is ahead of the clock is no reason to refuse it, because an earlier clock may have been the wrong one.
+fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), BackupError> {
+    if zxid_at(now_ms) < EARLIEST {
+        return Err(BackupError::Refused(format!(
+            "cannot create the new ensemble: this machine's clock (Unix time {now_ms} ms) is before 2025; correct the \
+             clock and retry, because fencing tokens are derived from it"
+        )));
+    }
+    if zxid_at(now_ms) <= tree.zxid() || now_ms + CLOCK_SKEW_MS_MAX < tree.last_written_ms() {
+        tracing::warn!(
+            "the data is ahead of this machine's clock, from which fencing tokens are derived; if this clock is wrong, \
+             correct it and start over; otherwise, take a new backup after the start, and discard the older ones"
+        );
+    }
+    Ok(())
 }
 
 /// Derives a first zxid from the clock, above any that an earlier ensemble has reached, even one from the same backup.
@@ -73,9 +89,9 @@ fn first_zxid(stored: Zxid, now_ms: i64) -> Zxid {
     if now > stored {
         return now;
     }
-    // This clock is behind, or that of an earlier restore was ahead. The gap covers years of writes after the backup, and
-    // grows with time. It is small enough for about 100 such restores below 2^53, up to which JavaScript is exact.
-    Zxid(stored.0 + now.0 / 32)
+    // This clock is behind, or that of an earlier restore was ahead. The gap covers a trillion writes after the backup, and
+    // grows by 32,768 per second for a repeated restore. The clock makes up for it within months.
+    Zxid(stored.0 + (1 << 40) + now.0.saturating_sub(EARLIEST.0) / 32)
 }
 
 /// The id of the snapshot's last included entry. The term comes from the clock, because Raft matches logs by term and
@@ -109,12 +125,7 @@ pub(super) async fn begin(
 ) -> Result<Begun, BackupError> {
     let longest_timeout_ms = tree.sessions().map(|session| session.timeout_ms).max().unwrap_or_default();
     let now_ms = next_second().await;
-    if zxid_at(now_ms) <= tree.zxid() || now_ms + CLOCK_SKEW_MS_MAX < tree.last_written_ms() {
-        tracing::warn!(
-            "the data is ahead of this machine's clock, from which fencing tokens are derived; if this clock is wrong, \
-             correct it and run the command again; otherwise, take a new backup after the start, and discard the older ones"
-        );
-    }
+    check_clock(&tree, now_ms)?;
     let copies = tree.copy_ephemerals(registration::retain_at);
     tree.begin(&beginning(&dir, &tree, first, now_ms));
     if !is_injected("forget-old-leases") {
@@ -186,21 +197,33 @@ mod tests {
 
     const NOW_MS: i64 = 1_800_000_000_000;
     const DAY_MS: i64 = 86_400_000;
-    const WRITES_PER_YEAR: u64 = 100_000 * 86_400 * 365;
 
     #[test]
     fn tokens_rise_whichever_clock_was_wrong() {
         let bootstrapped = Zxid(1_000_000_000);
         let restored_ahead = zxid_at(NOW_MS + 400 * DAY_MS);
         for stored in [bootstrapped, restored_ahead] {
-            for now_ms in [1_000_000, NOW_MS - 2 * DAY_MS, NOW_MS] {
+            for now_ms in [NOW_MS - 400 * DAY_MS, NOW_MS - 2 * DAY_MS, NOW_MS] {
                 let first = first_zxid(stored, now_ms);
                 let a_second_later = first_zxid(stored, now_ms + 1_000);
 
-                assert!(first.0 > stored.0 + WRITES_PER_YEAR && first.0 < 1 << 53, "{stored} {now_ms}");
+                assert!(
+                    first.0 > stored.0 + 1_000_000_000_000 && first < zxid_at(NOW_MS + 450 * DAY_MS),
+                    "{stored} {now_ms}"
+                );
                 assert!(a_second_later.0 > first.0 + 30_000);
             }
         }
+    }
+
+    #[test]
+    fn only_a_clock_that_cannot_be_right_is_refused() {
+        let mut tree = Tree::new(Limits::DEFAULT);
+        let member = quorate_tree::MemberId(1);
+        tree.begin(&Beginning { zxid: zxid_at(NOW_MS + DAY_MS), ensemble_id: 1, member, disk_id: 1 });
+
+        assert!(check_clock(&tree, NOW_MS).is_ok());
+        assert!(matches!(check_clock(&tree, DAY_MS), Err(BackupError::Refused(_))));
     }
 
     #[test]
