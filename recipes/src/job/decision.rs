@@ -167,6 +167,10 @@ impl Settings {
     ) -> Result<bool> {
         let is_in_future = |time| is_ahead(time, now.max(self.now()));
         if pause.resumed.is_some_and(is_in_future) {
+            // A due time that counts as missed may have been paused.
+            if let Some(due) = self.schedule.latest(record.taken(), now.min(self.now()) - LATE) {
+                record.take_up_to(due, &self.schedule);
+            }
             self.write(held, record, Some(TxnOp::delete(self.queue.child(markers::RESUMED)))).await?;
         } else if !record.has_taken_any() && is_in_future(record.taken()) {
             record.set_taken(now.min(self.now()));
@@ -174,6 +178,7 @@ impl Settings {
         } else {
             return Ok(false);
         }
+        tracing::info!(path = self.queue.path(), "job was created or resumed in the future; continuing from now");
         Ok(true)
     }
 
