@@ -586,8 +586,8 @@ tests:
           - exp_labels: { severity: warning, job: q }
             exp_annotations:
               summary: >-
-                A lock in q is stuck, or the locks could not all be checked. Run `quorate check` for the holder and the
-                command that forces a release.
+                A lock in q is stuck or is using up its sequence numbers, or the locks could not all be
+                checked. Run `quorate check` for the details and the next step.
       - { alertname: QuorateLockStuck, eval_time: 10m, exp_alerts: *LockStuck }
       - { alertname: QuorateLockStuck, eval_time: 2h10m, exp_alerts: *LockStuck }
       - { alertname: QuorateLockStuck, eval_time: 2h13m, exp_alerts: [] }

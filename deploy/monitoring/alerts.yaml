@@ -227,8 +227,8 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            A lock in {{ $labels.job }} is stuck, or the locks could not all be checked. Run `quorate check` for the
-            holder and the command that forces a release.
+            A lock in {{ $labels.job }} is stuck or is using up its sequence numbers, or the locks could not all be
+            checked. Run `quorate check` for the details and the next step.
 
       - alert: QuorateApplicationProblem
         # Only the leader exports the gauge, so the range bridges a leader change. The delay outlasts a deployment.

@@ -74,13 +74,14 @@ async fn check(host: &Host) -> Vec<Problem> {
             let admin = pool.admin(&Principal::sidecar());
             let below = |root: &str| Inputs::new(host, vec![root.to_owned()]);
             let mut finder = jobs::JobFinder::default();
-            // One at a time, so that their memory does not add up. Only one context of settings is loaded at once.
+            // One at a time, because loading takes more memory than a report. The contexts of settings load in turn too.
             let services = read(host, below("/services"), services::list(&client).boxed()).await;
             let jobs = read(host, below("/jobs"), jobs::list(&client, &mut finder, STUCK_AFTER).boxed()).await;
             let locks =
                 read(host, Inputs::of_ephemerals(host), locks::list(&client, &admin, STUCK_AFTER).boxed()).await;
             let settings = read(host, below("/config-status"), settings::report(&client).boxed()).await;
             findings.add_applications(borrow(&settings), borrow(&jobs), borrow(&services), borrow(&locks));
+            findings.unchecked.extend(locks.err().map(|reason| Unchecked { area: Area::Tasks, reason }));
             findings.add_omissions(&client, finder.is_partial()).await;
         }
         Err(error) => findings.unchecked = AREAS.map(|area| Unchecked { area, reason: error.to_string() }).into(),
