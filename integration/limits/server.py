@@ -1,0 +1,98 @@
+"""A member or an observer with 256 MiB, and the commands and metrics with which an operator examines it."""
+
+import base64
+import contextlib
+import hashlib
+import http.client
+import os
+import re
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+from deploy_checks.tools import TIMEOUT, output
+from launcher import Process, eventually
+
+from .programs import QUORATE
+from .testbed import Testbed
+
+KIB = 1 << 10
+MIB = 1 << 20
+MEMORY_LIMIT = 256 * MIB
+# Longer than any scenario, so that the sessions that fill a limit need no heartbeats.
+LONG_TIMEOUT_MS = 600_000
+LONG_SESSIONS = f"--session-timeout-max-ms={LONG_TIMEOUT_MS}"
+# After a restore, no lock is granted for the longest session timeout.
+SHORT_SESSIONS = "--session-timeout-max-ms=10000"
+SUPERUSER = "admin:limits"
+SUPER_DIGEST = "admin:" + base64.b64encode(hashlib.sha1(SUPERUSER.encode()).digest()).decode()
+
+
+class Server:
+    """The only member of an ensemble, or an observer of `upstream`."""
+
+    def __init__(self, bed: Testbed, *flags: str, upstream: "Server | None" = None) -> None:
+        self.bed = bed
+        self.data = bed.new_path("data")
+        self.log = bed.new_path("server.log")
+        listeners = ("client", "admin") if upstream else ("client", "admin", "peer", "feed", "http", "zookeeper")
+        self.ports = {listener: bed.new_port() for listener in listeners}
+        self.membership = [f"--join={upstream.address('feed')}"] if upstream else ["--id=1", f"--ensemble=1={self.address('peer')}"]
+        self.endpoint = f"--endpoint=http://{self.address('client')}"
+        self._flags = [*flags, f"--super-digest={SUPER_DIGEST}", *(f"--{listener}-addr={self.address(listener)}" for listener in listeners)]
+
+    def address(self, listener: str) -> str:
+        return f"127.0.0.1:{self.ports[listener]}"
+
+    def start(self, env: Mapping[str, str] = os.environ) -> "Server":
+        flags = [f"--data-dir={self.data}", f"--memory-limit={MEMORY_LIMIT}", "--log-format=human", *self.membership, *self._flags]
+        self._process = Process(self.log, QUORATE, "serve", *flags, env=env)
+        self.bed.callback(self._process.kill)
+        eventually("the server is ready", self.is_ready)
+        return self
+
+    def kill(self) -> None:
+        self._process.kill()
+
+    def restart(self) -> None:
+        self.kill()
+        self.start()
+
+    def is_ready(self) -> bool:
+        assert self._process.child.poll() is None, f"the server has exited: {self.log.read_text()[-1000:]}"
+        return self._get("/readyz")[0] == 200
+
+    def run(self, *arguments: str | Path) -> str:
+        return output(QUORATE, self.endpoint, *arguments)
+
+    def error_of(self, *arguments: str) -> str:
+        """Returns the message of a command that must fail."""
+        result = subprocess.run([QUORATE, self.endpoint, *arguments], capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        assert result.returncode, f"`quorate {' '.join(arguments)}` succeeded"
+        return result.stderr.strip()
+
+    def samples(self, name: str, label: str = "") -> list[float]:
+        """Returns the values of a metric, or only of the series that have this label value."""
+        series = re.findall(rf"^{name}({{.*}})? (\S+)$", self._get("/metrics")[1], re.MULTILINE)
+        return [float(value) for labels, value in series if not label or f'"{label}"' in labels]
+
+    def metric(self, name: str, label: str = "") -> int:
+        values = self.samples(name, label)
+        assert values, f"the server does not export {name} {label}"
+        return int(sum(values))
+
+    def memory(self, field: str) -> int:
+        """Returns a field of /proc/PID/status in bytes."""
+        words = Path(f"/proc/{self._process.child.pid}/status").read_text().split()
+        return int(words[words.index(f"{field}:") + 1]) * KIB
+
+    def check_peak_memory(self) -> None:
+        peak = self.memory("VmHWM")
+        print(f"peak resident memory: {peak / MIB:.0f} MiB")
+        assert peak <= MEMORY_LIMIT, "the server exceeded its memory limit"
+
+    def _get(self, path: str) -> tuple[int, str]:
+        with contextlib.closing(http.client.HTTPConnection(self.address("admin"), timeout=TIMEOUT)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
