@@ -141,7 +141,7 @@ fn failed_transaction_undoes_its_wrap() {
     let holder = queue.join(LOCK).unwrap();
     queue.count_to(QUEUE_CYCLE);
     let delete = MultiOp::Delete(Delete { path: holder, version: -1 });
-    let create = MultiOp::Create(node(LOCK, CreateMode::EphemeralSequential));
+    let create = MultiOp::Create(node("_c_2-lock-", CreateMode::EphemeralSequential));
 
     assert_eq!(queue.apply(Op::Multi(vec![delete.clone(), create, delete])), Err(Refusal::NoNode));
 
