@@ -66,18 +66,26 @@ fn zxid_at(now_ms: i64) -> Zxid {
     Zxid(now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000)
 }
 
-/// Data that is ahead of the clock is no reason to refuse it, because an earlier clock may have been the wrong one.
-fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), BackupError> {
-    if zxid_at(now_ms) < EARLIEST {
+/// Refuses a clock that is behind both the zxids and the last write. Either alone can come from an earlier wrong clock.
+pub(super) fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), BackupError> {
+    let written_ms = tree.last_written_ms();
+    let is_behind_zxids = zxid_at(now_ms) < tree.first_zxid();
+    let is_behind_write = now_ms + CLOCK_SKEW_MS_MAX < written_ms;
+    let write_confirms_zxids = is_behind_write || zxid_at(written_ms) >= tree.first_zxid();
+    let [clock, last_write] = [now_ms, written_ms].map(seconds);
+    if zxid_at(now_ms) < EARLIEST || is_behind_zxids && write_confirms_zxids {
         return Err(BackupError::Refused(format!(
-            "cannot create the new ensemble: this machine's clock (Unix time {now_ms} ms) is before 2025; correct the \
-             clock and retry, because fencing tokens are derived from it"
+            "cannot create an ensemble from this data: this machine's clock (Unix time {clock}) is behind its last write \
+             ({last_write}) or the year 2025, and fencing tokens are derived from it; correct the clock, or see \
+             docs/operations/backup-and-recovery.md if it is right"
         )));
     }
-    if zxid_at(now_ms) <= tree.zxid() || now_ms + CLOCK_SKEW_MS_MAX < tree.last_written_ms() {
+    if is_behind_zxids || is_behind_write {
         tracing::warn!(
+            clock,
+            last_write,
             "the data is ahead of this machine's clock, from which fencing tokens are derived; if this clock is wrong, \
-             correct it and start over; otherwise, take a new backup after the start, and discard the older ones"
+             start no member, correct it and start over; otherwise, replace your backups after the start"
         );
     }
     Ok(())
@@ -89,7 +97,7 @@ fn first_zxid(stored: Zxid, now_ms: i64) -> Zxid {
     if now > stored {
         return now;
     }
-    // This clock is behind, or that of an earlier restore was ahead. The gap covers a trillion writes after the backup, and
+    // The clock of an earlier restore was ahead. The gap covers a trillion writes after the backup, and
     // grows by 32,768 per second for a repeated restore. The clock makes up for it within months.
     Zxid(stored.0 + (1 << 40) + now.0.saturating_sub(EARLIEST.0) / 32)
 }
@@ -193,6 +201,8 @@ async fn write(dir: NewDir, mut tree: Tree, first: &FirstMember, now_ms: i64) ->
 
 #[cfg(test)]
 mod tests {
+    use quorate_tree::{Acl, Applied, Create, CreateMode, Reply};
+
     use super::*;
 
     const NOW_MS: i64 = 1_800_000_000_000;
@@ -216,14 +226,36 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_a_clock_that_cannot_be_right_is_refused() {
+    fn data(restored_ms: i64, written_ms: i64) -> Tree {
         let mut tree = Tree::new(Limits::DEFAULT);
         let member = quorate_tree::MemberId(1);
-        tree.begin(&Beginning { zxid: zxid_at(NOW_MS + DAY_MS), ensemble_id: 1, member, disk_id: 1 });
+        tree.begin(&Beginning { zxid: zxid_at(restored_ms), ensemble_id: 1, member, disk_id: 1 });
+        let mut apply = |seq, author, op| {
+            let lane = StreamPosition { member, incarnation: 1, seq };
+            match tree.apply(&Command { lane, stamp_ms: written_ms, author, op }) {
+                Applied::Fresh { outcome, .. } => outcome.unwrap(),
+                other => panic!("{other:?}"),
+            }
+        };
+        let open = Op::OpenSession { timeout_ms: 1, password: vec![0; 16].into(), client_name: String::new() };
+        let Reply::Opened { session, attachment, .. } = apply(1, Author::default(), open) else { panic!("no session") };
+        let create = Create { path: "/a".into(), data: None, mode: CreateMode::Persistent, acl: vec![Acl::open()] };
+        apply(2, Author { session, attachment, ..Author::default() }, Op::Create(create));
+        tree
+    }
 
-        assert!(check_clock(&tree, NOW_MS).is_ok());
-        assert!(matches!(check_clock(&tree, DAY_MS), Err(BackupError::Refused(_))));
+    #[test]
+    fn clock_is_refused_only_if_the_zxids_and_the_last_write_both_contradict_it() {
+        let past = NOW_MS - DAY_MS;
+        let future = NOW_MS + DAY_MS;
+        let soon = NOW_MS + 60_000;
+        for (restored, written) in [(past, past), (past, future), (future, past), (future, soon)] {
+            assert!(check_clock(&data(restored, written), NOW_MS).is_ok(), "{restored} {written}");
+        }
+        for (restored, written) in [(future, future), (future, future - 1_000), (soon, soon)] {
+            assert!(check_clock(&data(restored, written), NOW_MS).is_err(), "{restored} {written}");
+        }
+        assert!(check_clock(&Tree::new(Limits::DEFAULT), DAY_MS).is_err());
     }
 
     #[test]

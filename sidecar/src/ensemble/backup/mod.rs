@@ -20,6 +20,7 @@ use super::{
     identity::list,
 };
 use crate::{
+    clock::Clock,
     config::Settings,
     storage::{DataDir, DataDirError, NewDir, StoppedDir},
     telemetry::error_chain,
@@ -127,12 +128,14 @@ pub fn check(source: impl Into<Source>) -> Result<(), BackupError> {
     file::check(source.into())
 }
 
-/// Loads a whole snapshot file, and summarizes its contents.
+/// Loads a whole snapshot file, checks that this machine can restore it, and summarizes its contents.
 ///
 /// # Cancel safety
 /// Changes nothing.
 pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> {
-    Ok(Contents::of(&file::load(source.into()).await?))
+    let tree = file::load(source.into()).await?;
+    beginning::check_clock(&tree, Clock::wall_ms())?;
+    Ok(Contents::of(&tree))
 }
 
 /// Creates the data directory of a new ensemble's first member from a backup. The directory must be empty.
