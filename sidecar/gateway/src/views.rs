@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use quorate::Client;
 use quorate_recipes::discovery::Freshness;
@@ -475,6 +475,20 @@ struct Output<T> {
     refreshing: Vec<oneshot::Sender<()>>,
 }
 
+/// Fails if the server has no space to watch `roots`. A source only keeps retrying in that case.
+async fn check_watch_limit(client: &Client, roots: Vec<String>) -> Result<(), ApiError> {
+    let mut watches: Vec<_> = roots.iter().map(|root| client.watch(root).recursive()).collect();
+    for watch in &mut watches {
+        match timeout(REQUEST_TIMEOUT / 10, watch.next()).await {
+            Ok(Some(Ok(_))) => {}
+            Ok(Some(Err(error @ quorate::Error::Busy { .. }))) => return Err(error.into()),
+            // The caller reports its own timeout.
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
 /// The task of a view. Its indexes start at `permissions`, because a grant changes the value without changing a node.
 async fn follow<S: Source>(
     host: &Host,
@@ -493,12 +507,14 @@ async fn follow<S: Source>(
         account.resize(|_| empty_bytes + bytes)?;
         Ok::<_, ApiError>((S::open(client, key).await?, inputs))
     };
-    let (mut source, inputs) = timeout(REQUEST_TIMEOUT, open).await.map_err(|_| {
-        ApiError::unavailable(format!(
+    let Ok(opened) = timeout(REQUEST_TIMEOUT, open).await else {
+        check_watch_limit(client, S::roots(key)).boxed().await?;
+        return Err(ApiError::unavailable(format!(
             "timed out after {REQUEST_TIMEOUT:?} reading {} from the replica; retry later",
             S::describe(key)
-        ))
-    })??;
+        )));
+    };
+    let (mut source, inputs) = opened?;
     let closed = client.shutdown_token();
     let mut last: Option<Arc<Snapshot<S::Value>>> = None;
     loop {
