@@ -56,7 +56,8 @@ impl Waiters {
             if count < max {
                 return Ok(());
             }
-            let message = format!("{scope} has reached its limit of {max} waiting requests; retry later");
+            let message =
+                format!("{scope} has reached its limit of {max} waiting requests, including renewals; retry later");
             Err(ApiError::limit(message).without_operation())
         };
         let (connections, per_address) = self.host.http_connections_max();

@@ -122,6 +122,10 @@ impl Access {
         self.authenticator.is_valid(principal)
     }
 
+    pub(crate) async fn until_revoked(&self, (_, principal): &Requester) {
+        self.authenticator.until_revoked(principal).await;
+    }
+
     /// Authorizes `op`, and starts the audit record that will hold its outcome.
     pub(crate) fn begin(
         &self,

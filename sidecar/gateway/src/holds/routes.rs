@@ -99,12 +99,9 @@ async fn acquire(State(holds): State<Holds>, Caller(principal): Caller, Json(req
     let purpose = if wait.is_zero() { Wait::Renewal } else { Wait::Lock };
     let _permit = holds.may_wait(&key).then(|| holds.gateway.waiters().admit(&principal, purpose)).transpose()?;
     let hold = holds.enter(key, &request.id, target, holder, wait)?;
-    let host = holds.gateway.host();
-    let mut changes = host.permission_changes();
-    let revoked = async { while host.is_valid(&principal) && changes.changed().await.is_ok() {} };
     tokio::select! {
         biased;
-        () = revoked => Err(ApiError::unauthenticated(format!(
+        () = holds.gateway.host().until_revoked(&principal) => Err(ApiError::unauthenticated(format!(
             "cannot acquire {:?}: the credential expired or was revoked while the request waited; retry with a new one",
             hold.target.path
         ))),
@@ -130,8 +127,8 @@ async fn renew(
     let key = key(&holds, principal.clone(), &request.id).await?;
     let hold = holds.find_to_renew(&key, &request.id)?;
     let renew = async |wait_ms| hold.renew(Duration::from_millis(wait_ms)).await.map(axum::Json);
-    let Some(wait_ms @ 1..) = request.wait_ms else { return Ok(renew(0).await?.into_response()) };
     let kept = hold.permit.lock().take();
+    let Some(wait_ms @ 1..) = request.wait_ms else { return Ok(renew(0).await?.into_response()) };
     let Ok(permit) = kept.map_or_else(|| holds.gateway.waiters().admit(&principal, Wait::Renewal), Ok) else {
         // A burst can acquire more locks than there are connections. Those take turns with all other callers.
         return Ok(([(CONNECTION, "close")], renew(wait_ms.min(SHORT_WAIT_MS)).await).into_response());

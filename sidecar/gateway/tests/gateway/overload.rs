@@ -92,6 +92,11 @@ async fn locks_are_refused_once_their_renewals_need_all_connections() {
     assert!(!renew(0, 1).await.headers.contains_key("connection"));
     http.post("/api/v1/locks/release", json!({ "id": "0" })).await.ok();
     eventually("a free connection", async || (acquire(CONNECTIONS).await.status == 200).then_some(())).await;
+
+    renew(CONNECTIONS, 1).await.ok();
+    assert_limit(&acquire(CONNECTIONS + 1).await, "waiting requests");
+    renew(CONNECTIONS, 0).await.ok();
+    acquire(CONNECTIONS + 1).await.ok();
 }
 
 #[tokio::test]

@@ -178,6 +178,12 @@ impl Host {
         self.0.context.access.is_valid(principal.requester())
     }
 
+    /// Completes when a token or the service account of the principal is revoked. Cancel safe.
+    #[doc(hidden)]
+    pub async fn until_revoked(&self, principal: &Principal) {
+        self.0.context.access.until_revoked(principal.requester()).await;
+    }
+
     /// Returns the [persistent](Principal::persistent) principal, in which a revoked token is replaced by the newest
     /// one of the same name. Returns `None` if no token of that name is left.
     #[must_use]

@@ -252,8 +252,18 @@ impl Authenticator {
         if let Validity::Until(end) = validity {
             return tokio::time::sleep(time_until_disconnect(end)).await;
         }
+        self.wait_while(|| self.is_current(&validity)).await;
+    }
+
+    /// Completes when a token or the service account of the principal is revoked.
+    pub(crate) async fn until_revoked(&self, principal: &Principal) {
+        let is_accepted = |validity: &Validity| matches!(validity, Validity::Until(_)) || self.is_current(validity);
+        self.wait_while(|| principal.validity.iter().all(is_accepted)).await;
+    }
+
+    async fn wait_while(&self, is_accepted: impl Fn() -> bool) {
         let mut changes = self.replica.access_changes();
-        while self.is_current(&validity) {
+        while is_accepted() {
             // The tree reports its changes, and files do not.
             _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
         }

@@ -327,6 +327,7 @@ mod tests {
 
         for (name, principal, disconnect, _tasks) in clients {
             assert_eq!(authenticator.is_valid(&principal), name == "kept");
+            assert_eq!(authenticator.until_revoked(&principal).now_or_never().is_some(), name == "removed");
             assert_eq!(disconnect.is_cancelled(), name == "removed");
         }
     }
