@@ -84,7 +84,7 @@ impl Resolved {
             tls_only: Some(tls.only),
             client_auth: Some(tls.client_auth),
             operators: Some(tls.effective_operators()).filter(|operators| !operators.is_empty()),
-            audit: Some(if tls.is_on() { Audited::Access } else { Audited::Off }),
+            audit: tls.is_on().then_some(Audited::Access),
             tick_ms: millis(sessions.tick),
             session_timeout_min_ms: millis(*sessions.timeouts().start()),
             session_timeout_max_ms: millis(*sessions.timeouts().end()),

@@ -39,6 +39,7 @@ fn every_setting_is_printed_with_its_source_and_without_secrets() {
         "connections_per_address 7 zoo.cfg zoo.cfg",
         "session_timeout_max_ms 10000 default",
         "client_addr - default",
+        "audit - default",
         "super_digest (hidden) file q.toml",
         "otlp_endpoint https://(hidden)@127.0.0.1:4317/?(hidden) environment QUORATE_OTLP_ENDPOINT",
     ] {
