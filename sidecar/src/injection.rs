@@ -1,14 +1,18 @@
 //! Test hooks: injected bugs, pause points, and callbacks for log entries.
 //!
-//! They are active only with the `failpoints` feature, which release builds do not enable.
+//! They are active only with the `failpoints` feature of this crate, which release builds do not enable. The feature of
+//! the `fail` crate must not decide, because an application that embeds a member may enable it for its own tests.
 
 use std::{
     collections::BTreeSet,
+    io,
+    path::Path,
     sync::{LazyLock, OnceLock},
 };
 
-use fail::fail_point;
 use quorate_tree::{Command, Op, Tree};
+
+const IS_ENABLED: bool = cfg!(feature = "failpoints");
 
 /// A log entry that a member is about to apply because it considers the entry committed.
 #[derive(Clone, Copy, Debug)]
@@ -43,19 +47,28 @@ pub static ON_FRAME: OnceLock<fn(&Tree) -> Vec<Op>> = OnceLock::new();
 
 /// The callback of a hook, if a test has set it.
 pub(crate) fn hook<F>(hook: &OnceLock<F>) -> Option<&F> {
-    if fail::has_failpoints() { hook.get() } else { None }
+    if IS_ENABLED { hook.get() } else { None }
 }
 
 /// Whether a test, or the variable `INJECTED_BUG`, has injected the bug with this name.
 pub fn is_injected(bug: &str) -> bool {
     static NAMED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("INJECTED_BUG").ok());
-    fail_point!(bug, |_| true);
-    fail::has_failpoints() && NAMED.as_deref() == Some(bug)
+    #[cfg(feature = "failpoints")]
+    fail::fail_point!(bug, |_| true);
+    IS_ENABLED && NAMED.as_deref() == Some(bug)
+}
+
+/// Evaluates the fail point `POINT@DIRECTORY`, with which a test delays or fails the disk of one of several members.
+pub(crate) fn disk_fault(point: &str, directory: &Path) -> io::Result<()> {
+    if IS_ENABLED && is_injected(&format!("{point}@{}", directory.display())) {
+        return Err(io::Error::other("fail point"));
+    }
+    Ok(())
 }
 
 /// Waits while a test has set the fail point `OWNER:MOMENT`, and evaluates `OWNER:held` while it waits.
 pub(crate) async fn held_at(owner: u64, moment: &str) {
-    while fail::has_failpoints() && is_injected(&format!("{owner}:{moment}")) {
+    while IS_ENABLED && is_injected(&format!("{owner}:{moment}")) {
         is_injected(&format!("{owner}:held"));
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }

@@ -12,8 +12,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fail::fail_point;
-
 use super::{
     FlushReport, LogFailure, LogOptions, SEGMENT_BYTES_MIN,
     block::{BATCH_HEADER_BYTES, BatchHeader, BlockPosition, MARK_BYTES, Mark},
@@ -23,6 +21,7 @@ use super::{
     shared::{Next, Queued, Request, Shared, Waiting},
     tail::Tail,
 };
+use crate::injection::disk_fault;
 
 /// A batch is flushed when it reaches this size, which limits memory use and the latency of its first request.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -229,9 +228,9 @@ impl Writer {
 
         self.shared.begin_write();
         let started = Instant::now();
-        fail_point!(&self.fail_point("log-before-write"), |_| Err(io::Error::other("fail point")));
+        disk_fault("log-before-write", &self.dir)?;
         self.tail.write(self.offset, &self.batch)?;
-        fail_point!(&self.fail_point("log-after-sync"), |_| Err(io::Error::other("fail point")));
+        disk_fault("log-after-sync", &self.dir)?;
         // The mark lets recovery distinguish later corruption of this batch from a torn write.
         let slot = BlockPosition { offset: self.offset + self.batch.len() as u32, ..position };
         self.tail.write_later(slot.offset, &Mark::Flushed(self.next_batch).encode(slot))?;
@@ -266,11 +265,5 @@ impl Writer {
             self.shared.inner.lock().files.remove(&segment.head.sequence);
             self.spares.discard(segment);
         }
-    }
-
-    /// Adds the log's directory to a fail point's name, so that a test can fail one of several members.
-    #[allow(dead_code, reason = "releases are built without fail points")]
-    fn fail_point(&self, point: &str) -> String {
-        format!("{point}@{}", self.dir.display())
     }
 }

@@ -7,14 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use fail::fail_point;
 
 use super::{
     EntryId, SnapshotError, SnapshotInfo, Snapshots,
     format::{CHUNK_BYTES_MAX, ChunkHeader, Header, Trailer},
     io_error,
 };
-use crate::storage::durable;
+use crate::{injection::disk_fault, storage::durable};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// Syncing at this interval keeps a large snapshot's dirty pages from delaying the log's next flush.
@@ -92,19 +91,13 @@ impl SnapshotWriter {
     }
 
     fn publish(&self, path: &Path) -> io::Result<()> {
-        fail_point!(&self.fail_point("snapshot-before-rename"), |_| Err(io::Error::other("fail point")));
+        disk_fault("snapshot-before-rename", &self.snapshots.dir)?;
         durable::publish(self.file.get_ref(), &self.temp.0, path, self.snapshots.sync)?;
-        fail_point!(&self.fail_point("snapshot-after-rename"), |_| Err(io::Error::other("fail point")));
+        disk_fault("snapshot-after-rename", &self.snapshots.dir)?;
         Ok(())
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.file.write_all(bytes).map_err(io_error("writing", &self.temp.0))
-    }
-
-    /// Adds the directory to a fail point's name, so that a test can fail one of several members.
-    #[allow(dead_code, reason = "releases are built without fail points")]
-    fn fail_point(&self, point: &str) -> String {
-        format!("{point}@{}", self.snapshots.dir.display())
     }
 }
