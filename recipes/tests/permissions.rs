@@ -487,8 +487,13 @@ async fn liveness_lists_a_stopped_job_once() {
     let stopped = || task::statuses(&setup.web).iter().filter(|task| task.state.needs_restart()).count();
 
     let service = App::new(&setup.web, stock("a")).register(false).handle_signals(false).run(async |app| {
-        app.spawn_named("wrapper", async move |leaving| job.run(leaving, async |_| Ok::<_, String>(())).await);
-        app.spawn_named("unrelated", async |_| Err("broken"));
+        // The text of an error does not show which task ran the job.
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        app.spawn_named("wrapper", async move |leaving| {
+            sender.send(job.run(leaving, async |_| Ok::<_, String>(())).await).unwrap();
+            Err("the job has stopped")
+        });
+        app.spawn_named("unrelated", async |_| receiver.await.unwrap());
         eventually("the failures", async || stopped() == 3).await;
 
         let list = "job task /denied is stopped, background task unrelated is stopped";

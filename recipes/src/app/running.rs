@@ -155,7 +155,7 @@ impl Running {
         E: Display + Send,
     {
         let supervisor = Supervisor::new(&self.client, TaskKind::Background, name);
-        let run = supervisor.run(self.attempt("is not restarted"), (), || code(work(self.leaving())));
+        let run = supervisor.run(self.attempt("is not restarted"), (), || code(&supervisor, work(self.leaving())));
         self.work.spawn(async move {
             if run.await.failure().is_some() {
                 supervisor.mark_stopped();
@@ -238,7 +238,7 @@ impl Running {
                 let attempt = app.attempt("is not restarted, unless it was asked to stop");
                 let stop = app.leaving();
                 let grace = attempt.stop.clone();
-                let mut run = supervisor.run(attempt, (), || code(work.clone()(stop.clone())));
+                let mut run = supervisor.run(attempt, (), || code(&supervisor, work.clone()(stop.clone())));
                 tokio::select! {
                     biased;
                     ended = &mut run => return ended.failure().map_or((), |_| supervisor.mark_stopped()),
@@ -264,6 +264,6 @@ impl Running {
     }
 }
 
-fn code<E: Display>(work: impl Future<Output = Result<(), E>> + Send + 'static) -> Code {
-    Box::pin(async { work.await.map_err(|error| format!("{error:#}")) })
+fn code<E: Display>(supervisor: &Supervisor, work: impl Future<Output = Result<(), E>> + Send + 'static) -> Code {
+    supervisor.as_parent(Box::pin(async { work.await.map_err(|error| format!("{error:#}")) }))
 }

@@ -138,7 +138,7 @@ impl Config {
     ///
     /// let mut snapshots = config.watch();
     /// while let Some(snapshot) = snapshots.next().await {
-    ///     println!("the greeting is {:?}", snapshot.text("greeting"));
+    ///     println!("the currency is {:?}", snapshot.text("currency"));
     /// }
     /// # }
     /// ```

@@ -145,17 +145,15 @@ pub struct TaskStatus {
     /// The start of the latest error. It can contain secrets, so it is not serialized.
     #[serde(skip)]
     pub last_error: Option<String>,
+    #[serde(skip)]
+    parent: Option<String>,
 }
 
 impl TaskStatus {
-    /// Whether this is background work that has only passed on the error with which `recipe` has stopped.
+    /// Whether this is the background work that ran `recipe`, and has stopped with it.
     pub(crate) fn was_stopped_by(&self, recipe: &Self) -> bool {
-        let errors = self.last_error.as_ref().zip(recipe.last_error.as_ref());
-        self.kind == TaskKind::Background
-            && recipe.kind != TaskKind::Background
-            && self.state == TaskState::Stopped
-            && recipe.state == TaskState::Stopped
-            && errors.is_some_and(|(own, cause)| own.contains(cause))
+        let is_parent = self.kind == TaskKind::Background && recipe.parent.as_ref() == Some(&self.name);
+        is_parent && self.state == TaskState::Stopped && recipe.state == TaskState::Stopped
     }
 }
 
@@ -171,6 +169,8 @@ pub(super) struct Health {
     /// Each denial extends this beyond its retry, so that the state needs no reset when a retry is permitted.
     pub(super) denied_until: Duration,
     pub(super) is_stopped: bool,
+    /// The name of the background work in which the recipe's main loop last ran.
+    pub(super) parent: Option<String>,
     /// Whether the task that publishes the report is running.
     pub(super) is_reporting: bool,
     failures: u64,
@@ -236,6 +236,7 @@ impl Health {
             failures: self.failures,
             partitions: partitions.cloned().collect(),
             last_error: self.last_error.clone(),
+            parent: self.parent.clone(),
         }
     }
 

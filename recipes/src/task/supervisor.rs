@@ -23,13 +23,18 @@ use quorate_common::LogThrottle;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{Apps, OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
+use super::{Apps, Code, OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
 use crate::{Error, Result, error_class::is_denied, process};
 
 /// How often the state of an unhealthy task is evaluated, which also limits the writes of its report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a retry may take to be denied again, without the task looking healthy in between.
 const DENIAL_MARGIN: Duration = Duration::from_secs(3);
+
+tokio::task_local! {
+    /// The name of the background work that the current task runs.
+    static PARENT: String;
+}
 
 /// Returns the tasks that use this client or one of its clones, sorted by kind and name. This does no I/O. See the
 /// [module documentation](super) for an example.
@@ -107,6 +112,11 @@ impl Supervisor {
         &self.name
     }
 
+    /// Makes this task the parent of each recipe whose main loop runs in `work`.
+    pub(crate) fn as_parent(&self, work: Code) -> Code {
+        Box::pin(PARENT.scope(self.name.clone(), work))
+    }
+
     /// Runs the main loop of a recipe. If it fails, the task is stopped until the application runs it again.
     ///
     /// The runtime is checked between runs too, because a blocked waiter keeps the lock that it is granted.
@@ -116,7 +126,10 @@ impl Supervisor {
         main: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         check_process(&self.client)?;
-        self.update(|health| health.is_stopped = false);
+        self.update(|health| {
+            health.is_stopped = false;
+            health.parent = PARENT.try_with(String::clone).ok();
+        });
         let probe = self.clone().probe(application_runtime(&self.client), policy);
         let checks = join(probe, self.clone().report_rejected_credentials());
         let _checks = AbortOnDropHandle::new(timer_runtime(&self.client).spawn(checks));
