@@ -140,7 +140,7 @@ impl Middleware for Services {
                 let host = request.url().domain().filter(|_| request.url().port().is_none());
                 let name = host.filter(|host| !host.contains('.')).map(str::to_owned);
                 match (routing::CALL.scope(None, send_traced(request, extensions, next)).await, name) {
-                    (Err(error), Some(name)) if quorate_common::error_chain(&error).contains("dns error") => {
+                    (Err(error), Some(name)) if is_dns(&error) => {
                         Err(Error::middleware(UndeclaredService(name, error)))
                     }
                     (response, _) => response,
@@ -148,5 +148,14 @@ impl Middleware for Services {
             }
         };
         response.map_err(tls::explain_missing_feature)
+    }
+}
+
+fn is_dns(error: &Error) -> bool {
+    match error {
+        Error::Reqwest(error) => error.is_dns(),
+        Error::Middleware(error) => error.chain().any(|cause| {
+            cause.downcast_ref().is_some_and(is_dns) || cause.downcast_ref().is_some_and(reqwest::Error::is_dns)
+        }),
     }
 }
