@@ -3,6 +3,8 @@
 //! `cfg` cannot test the features of another crate, but name resolution can: a glob import in a function shadows the
 //! items of this module, and an inherent method takes precedence over a trait's. So each fallback here applies only
 //! if the real item is missing. `.ci/slow tls` builds every combination.
+//!
+//! The `https` feature guarantees rustls in reqwest. Its methods then have no fallback, so a renamed one fails to compile.
 #![allow(
     dead_code,
     unused_imports,
@@ -21,6 +23,7 @@ use rustls::{
 
 use crate::{Result, error::context};
 
+const MISSING_FEATURE: &str = "cannot use the certificate; enable the `https` feature of quorate-starter";
 const PKCS8_LABEL: &[u8] = b"-----BEGIN PRIVATE KEY-----";
 
 pub(super) fn aws_lc() -> Option<CryptoProvider> {
@@ -76,18 +79,10 @@ mod aws_lc_rs {
 struct Certificate;
 struct Identity;
 
-/// The methods discard a certificate only if reqwest cannot use TLS at all.
+/// The methods that reqwest has only with native-tls or HTTP/2.
 trait Fallback: Sized {
-    fn from_pem_bundle(_: &[u8]) -> Result<Self> {
-        Err("cannot use the certificate; enable the `https` feature of quorate-starter".into())
-    }
-
-    fn from_pkcs8_pem(pem: &[u8], _: &[u8]) -> Result<Self> {
-        Self::from_pem_bundle(pem)
-    }
-
-    fn tls_crls_only(self, _: [(); 0]) -> Option<Self> {
-        None
+    fn from_pkcs8_pem(_: &[u8], _: &[u8]) -> Result<Self> {
+        Err(MISSING_FEATURE.into())
     }
 
     fn tls_backend_native(self) -> Option<Self> {
@@ -95,6 +90,19 @@ trait Fallback: Sized {
     }
 
     fn http2_prior_knowledge(self) -> Option<Self> {
+        None
+    }
+}
+
+impl<T> Fallback for T {}
+
+/// The methods that reqwest has with rustls. They discard a certificate only if reqwest cannot use TLS at all.
+trait WithoutHttps: Sized {
+    fn from_pem_bundle(_: &[u8]) -> Result<Self> {
+        Err(MISSING_FEATURE.into())
+    }
+
+    fn tls_crls_only(self, _: [(); 0]) -> Option<Self> {
         None
     }
 
@@ -115,4 +123,5 @@ trait Fallback: Sized {
     }
 }
 
-impl<T> Fallback for T {}
+#[cfg(not(feature = "https"))]
+impl<T> WithoutHttps for T {}
