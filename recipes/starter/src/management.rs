@@ -24,7 +24,7 @@ use axum::{
 use quorate::{CancellationToken, Client};
 use quorate_recipes::{
     app::{Health, NotReady, Running},
-    task::{self, TaskStatus},
+    task::{self, TaskKind, TaskStatus},
 };
 use serde_json::{Value, json};
 use tokio::runtime::{self, Handle};
@@ -48,9 +48,16 @@ pub(crate) struct Management {
 struct Shared {
     metrics: Metrics,
     member: Option<member::Health>,
-    service: OnceLock<(Client, Health)>,
+    service: OnceLock<Attached>,
     is_blocked: AtomicBool,
     has_failed: AtomicBool,
+}
+
+struct Attached {
+    client: Client,
+    health: Health,
+    /// The background tasks that only run a leader, a job or a partition group, which is listed itself.
+    recipe_loops: Vec<String>,
 }
 
 impl Management {
@@ -97,8 +104,9 @@ impl Management {
     }
 
     /// Reports on this service from now on. Must be called inside the application's runtime.
-    pub(crate) fn attach(&self, client: &Client, app: Running) {
-        if self.shared.service.set((client.unowned(), app.health())).is_ok() {
+    pub(crate) fn attach(&self, client: &Client, app: &Running, recipe_loops: Vec<String>) {
+        let service = Attached { client: client.unowned(), health: app.health(), recipe_loops };
+        if self.shared.service.set(service).is_ok() {
             self.runtime.spawn(watch_runtime(Handle::current(), client.unowned(), self.shared.clone()));
         }
     }
@@ -149,12 +157,12 @@ async fn liveness(shared: State<Arc<Shared>>) -> (StatusCode, String) {
         }
         None => (StatusCode::OK, "live".into()),
         Some(_) if shared.is_blocked.load(Relaxed) => failure("liveness", "the runtime is blocked"),
-        Some((_, health)) => health.liveness(),
+        Some(service) => service.health.liveness(),
     }
 }
 
 async fn readiness(shared: State<Arc<Shared>>) -> (StatusCode, String) {
-    match shared.service.get().map(|(_, health)| health.check()) {
+    match shared.service.get().map(|service| service.health.check()) {
         None if shared.has_failed.load(Relaxed) => failure("readiness", "the service failed to start"),
         None => failure("readiness", "the service is starting"),
         Some(_) if shared.is_blocked.load(Relaxed) => failure("readiness", "the runtime is blocked"),
@@ -174,9 +182,10 @@ async fn metrics(shared: State<Arc<Shared>>) -> impl IntoResponse {
 }
 
 async fn tasks(shared: State<Arc<Shared>>) -> Json<Vec<TaskStatus>> {
-    let mut tasks = shared.service.get().map(|(client, _)| task::statuses(client)).unwrap_or_default();
-    // Each leader, job and partition group runs inside a task that is named after the prefix of its settings.
-    tasks.retain(|task| !task.name.starts_with("quorate.") || !task.state.is_healthy());
+    let Some(service) = shared.service.get() else { return Json(Vec::new()) };
+    let is_loop = |task: &TaskStatus| task.kind == TaskKind::Background && service.recipe_loops.contains(&task.name);
+    let mut tasks = task::statuses(&service.client);
+    tasks.retain(|task| !is_loop(task) || !task.state.is_healthy());
     Json(tasks)
 }
 

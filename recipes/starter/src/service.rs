@@ -96,6 +96,7 @@ impl Boot {
             protocol: None,
             checks: Vec::new(),
             tasks: Vec::new(),
+            recipe_loops: Vec::new(),
             migrations: Vec::new(),
             hooks: Vec::new(),
             paths: BTreeMap::new(),
@@ -244,6 +245,7 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
                 let result = task(state.clone(), run);
                 async move { result.await.map_err(describe) }
             };
+            parts.recipe_loops.push(prefix.clone());
             parts.tasks.push(Task(Box::new(move |app: &Running| {
                 let job = job.while_ready(app.health());
                 app.spawn_named(&prefix, async move |leaving| job.run(leaving, work).await);
@@ -403,6 +405,8 @@ pub(crate) struct Parts {
     pub(crate) protocol: Option<&'static str>,
     pub(crate) checks: Vec<Check<'static>>,
     pub(crate) tasks: Vec<Task>,
+    /// The names of the tasks that only run the main loop of a leader, a job or a partition group.
+    pub(crate) recipe_loops: Vec<String>,
     pub(crate) migrations: Vec<Step>,
     pub(crate) hooks: Vec<Step>,
     /// The path of each leader, job, partition group and migration, with the prefix of its settings.
@@ -506,6 +510,7 @@ impl Parts {
     where
         F: Future<Output = quorate_recipes::Result<()>> + Send + 'static,
     {
+        self.recipe_loops.push(name.clone());
         self.tasks.push(Task(Box::new(move |app: &Running| app.spawn_named_while_ready(&name, work))));
     }
 }

@@ -4,8 +4,6 @@
 //! steps. The service's port opens only after the wiring function has returned, and `server` then passes the
 //! declared checks and tasks to an `App`. `TestService` runs the same sequence with its own client and ports.
 
-#[cfg(feature = "testing")]
-use std::collections::BTreeMap;
 use std::{
     any::Any,
     fmt::{self, Display},
@@ -24,8 +22,6 @@ use quorate::{
 };
 use quorate_common::error_chain;
 use quorate_recipes::{CancellationToken, app::Running, task::describe};
-#[cfg(feature = "testing")]
-use tokio::sync::oneshot;
 use tokio::{
     runtime::{Handle, Runtime},
     task::block_in_place,
@@ -391,7 +387,7 @@ impl Starter {
     /// Isolates the service from the process's environment, and from the settings of a deployment.
     #[cfg(feature = "testing")]
     pub(crate) fn for_test(mut self, setup: TestSetup) -> Self {
-        let TestSetup { client, overrides, stop, started } = setup;
+        let TestSetup { client, overrides, stop, on_start } = setup;
         let isolation = [
             ("server.address", "127.0.0.1"),
             ("server.port", "0"),
@@ -412,7 +408,7 @@ impl Starter {
         self.sources.overrides = overrides;
         self.sources.overrides.extend(isolation.map(|(key, value)| (key.to_owned(), value.to_owned())));
         self.sources.variables.clear();
-        self.launcher = Launcher { stop, test_client: Some(client), started: Some(started), ..Launcher::default() };
+        self.launcher = Launcher { stop, test_client: Some(client), on_start: Some(on_start), ..Launcher::default() };
         self
     }
 }
@@ -429,6 +425,9 @@ impl fmt::Debug for Starter {
     }
 }
 
+/// Receives a service that is listening, and may not be ready yet, with the address of its management port.
+type OnStart = Box<dyn FnOnce(&Server, &Running, SocketAddr) + Send + Sync>;
+
 /// Runs the steps that follow the setup of telemetry.
 #[derive(Default)]
 struct Launcher {
@@ -437,8 +436,7 @@ struct Launcher {
     member: Option<Member>,
     is_retry_due: bool,
     test_client: Option<ClientBuilder>,
-    #[cfg(feature = "testing")]
-    started: Option<oneshot::Sender<Started>>,
+    on_start: Option<OnStart>,
 }
 
 impl Launcher {
@@ -566,34 +564,12 @@ impl Launcher {
             }
         };
 
-        #[cfg(feature = "testing")]
-        let address = server.listener.as_ref().map(tokio::net::TcpListener::local_addr).transpose()?;
-        #[cfg(feature = "testing")]
-        let started = self.started.take();
-        #[cfg(feature = "testing")]
-        let config = server.parts.boot.config().clone();
-        #[cfg(feature = "testing")]
-        let jobs = job_paths(&server);
-        #[cfg(feature = "testing")]
-        let names = server.parts.boot.names();
-        #[cfg(feature = "testing")]
-        let roles = server.parts.roles.clone();
-        let on_start = |app: Running| {
-            if let Some((management, _)) = management {
-                management.attach(&client, app.clone());
-            }
-            #[cfg(feature = "testing")]
-            if let (Some(started), Some((_, management))) = (started, management) {
-                drop(started.send(Started {
-                    address: address.unwrap_or(*management),
-                    management: *management,
-                    client: client.clone(),
-                    config,
-                    app,
-                    jobs,
-                    names,
-                    roles,
-                }));
+        let callback = self.on_start.take();
+        let on_start = |server: &Server, app: &Running| {
+            let Some((management, address)) = management else { return };
+            management.attach(&client, app, server.parts.recipe_loops.clone());
+            if let Some(callback) = callback {
+                callback(server, app, *address);
             }
         };
         server.run(self.stop.clone(), on_start).await
@@ -633,25 +609,5 @@ pub(crate) struct TestSetup {
     /// Above the files, and below the ensemble.
     pub(crate) overrides: Vec<(String, String)>,
     pub(crate) stop: CancellationToken,
-    pub(crate) started: oneshot::Sender<Started>,
-}
-
-/// A service that is listening, and may not be ready yet.
-#[cfg(feature = "testing")]
-pub(crate) struct Started {
-    pub(crate) address: SocketAddr,
-    pub(crate) management: SocketAddr,
-    pub(crate) client: Client,
-    pub(crate) config: crate::Config,
-    pub(crate) app: Running,
-    pub(crate) names: settings::check::Names,
-    pub(crate) roles: Vec<crate::service::Unheld>,
-    /// The path of each job, by name.
-    pub(crate) jobs: BTreeMap<String, String>,
-}
-
-#[cfg(feature = "testing")]
-fn job_paths(server: &Server) -> BTreeMap<String, String> {
-    let paths = server.parts.paths.iter();
-    paths.filter_map(|(path, prefix)| Some((prefix.strip_prefix("quorate.jobs.")?.to_owned(), path.clone()))).collect()
+    pub(crate) on_start: OnStart,
 }

@@ -249,6 +249,17 @@ async fn job_is_listed_once() {
     .await;
 }
 
+#[tokio::test]
+async fn task_is_listed_whatever_its_name() -> Result<()> {
+    let service = builder().start(shop).await?;
+    let _locks = quorate_recipes::Locks::new(service.client(), "/own")?.name("quorate.own");
+
+    let tasks = service.http().get(service.management_url("/tasks")).send().await?.text().await?;
+
+    assert!(tasks.contains("quorate.own"), "{tasks}");
+    Ok(())
+}
+
 fn builder() -> TestServiceBuilder {
     without_job().set("shop.limit", 1).set("quorate.jobs.audit.cron", "-")
 }

@@ -55,21 +55,21 @@ enum StatusSetting {
 
 impl Server {
     /// Runs the service until it has shut down after `stop`.
-    pub(crate) async fn run(self, stop: CancellationToken, on_start: impl FnOnce(Running)) -> Result<()> {
+    pub(crate) async fn run(mut self, stop: CancellationToken, on_start: impl FnOnce(&Self, &Running)) -> Result<()> {
         let identity = Identity::new(&self.parts.boot)?;
         let mut app = self.app(&identity)?;
         if let Some(listener) = &self.listener {
             let address = listener.local_addr()?;
             tracing::info!(service = self.parts.boot.name(), %address, "service is listening");
         }
-        let Self { listener, limits, tls, router, parts: Parts { boot, state, checks, tasks, hooks, .. } } = self;
-        let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor)).identity(identity);
+        let boot = self.parts.boot.clone();
+        let hooks = std::mem::take(&mut self.parts.hooks);
         app = app
             .handle_signals(false)
             .stop_on(&stop)
             .drain_for(boot.settings.drain)
             .stop_within(boot.settings.stop_within);
-        for check in checks {
+        for check in self.parts.checks.drain(..) {
             app = app.check_with(check);
         }
         if boot.settings.local.start_offline != StartOffline::Never {
@@ -80,10 +80,12 @@ impl Server {
             app = app.cache_in(directory);
         }
         let running = app.run(move |app| {
-            for Task(spawn) in tasks {
+            for Task(spawn) in self.parts.tasks.drain(..) {
                 spawn(&app);
             }
-            on_start(app.clone());
+            on_start(&self, &app);
+            let Self { listener, limits, tls, router, parts: Parts { state, .. } } = self;
+            let port = Port::new(router, limits, tls.as_ref().map(ServerTls::acceptor)).identity(identity);
             async move {
                 match listener {
                     Some(listener) => port.drain_on(app.leaving()).serve(listener, app.stopping()).await,

@@ -7,7 +7,7 @@ use quorate::IntoSeeds;
 use tokio::sync::oneshot;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{Namespace, TestError, TestService, WAIT_MAX, join, stub::Stub};
+use super::{Namespace, Started, TestError, TestService, WAIT_MAX, join, stub::Stub};
 use crate::{Boot, Error, Result, Service, Starter, starter::TestSetup};
 
 /// Configures a [`TestService`]. Created by [`TestService::builder`] or [`TestService::replica`].
@@ -89,7 +89,12 @@ impl TestServiceBuilder {
         let stop = CancellationToken::new();
         let (started, receiver) = oneshot::channel();
         let overrides = self.overrides.clone();
-        let setup = TestSetup { client: namespace.builder.clone(), overrides, stop: stop.clone(), started };
+        let setup = TestSetup {
+            client: namespace.builder.clone(),
+            overrides,
+            stop: stop.clone(),
+            on_start: Box::new(|server, app, management| drop(started.send(Started::new(server, app, management)))),
+        };
         let starter = self.file.clone().map_or_else(Starter::new, |file| Starter::new().file(file));
         let mut task = AbortOnDropHandle::new(tokio::spawn(starter.for_test(setup).run(wiring)));
 

@@ -33,6 +33,7 @@
 mod builder;
 mod error;
 mod namespace;
+mod started;
 mod stub;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -45,9 +46,10 @@ use quorate_recipes::{
     config::{KeyStates, KeySummary, ReplicaReport, ReplicaState, replica_reports},
     job::{JobControl, Outcome},
 };
+use started::Started;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use crate::{Boot, Error, Result, Service, settings::check, starter::Started};
+use crate::{Boot, Error, Result, Service, settings::check};
 
 /// Generous, because tests often run on overloaded machines.
 const WAIT_MAX: Duration = Duration::from_secs(30);
