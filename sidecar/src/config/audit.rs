@@ -6,7 +6,8 @@ use std::{path::PathBuf, str::FromStr};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Audit {
-    /// The audit level. Default: [`Audited::Access`] with TLS, [`Audited::Off`] without.
+    /// The audit level. Default: [`Audited::Access`] with TLS. Without TLS, the default records only changes of the
+    /// access policy, and the requests that it does not grant.
     pub what: Option<Audited>,
     /// The file to append to. Default: standard error.
     pub file: Option<PathBuf>,

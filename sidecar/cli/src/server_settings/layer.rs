@@ -304,7 +304,7 @@ pub(crate) struct Layer {
     pub(crate) service_accounts: Option<PathBuf>,
 
     /// Audit log level: `off`, `access` (sessions, denials, ACL changes and operator actions), `writes` or `all`
-    /// [default: access with TLS, otherwise off]
+    /// [default: access with TLS, otherwise only changes and denials of the access policy]
     #[arg(
         long,
         env = "QUORATE_AUDIT",
