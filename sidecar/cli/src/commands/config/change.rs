@@ -14,6 +14,9 @@ use crate::{
 };
 
 /// Set one or more settings in one transaction
+///
+/// With --wait and `-o json`, `unbound` lists the keys that no Rust replica has read. A replica's `effect` is
+/// `overridden`, `needs_restart`, `unknown`, `shadowed`, `unused` or `in_use`.
 #[derive(Args, Debug)]
 pub(crate) struct Set {
     /// The application; `application` has the settings that all share

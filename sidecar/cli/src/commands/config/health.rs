@@ -226,6 +226,20 @@ impl Service {
     }
 
     /// Before the end of the window, this reports only what a rolling deploy or an outage cannot explain.
+    ///
+    /// The service is unhealthy immediately in these cases, of which the last two wait for the end after an outage:
+    ///
+    /// - An instance that was `UP` is `DOWN`.
+    /// - A new instance has vanished, and none was `DOWN` or `STARTING` before.
+    /// - An instance that was `UP` has vanished, and none is `UP`.
+    ///
+    /// At the end of the window, it is also unhealthy in these cases:
+    ///
+    /// - An instance that was `UP` has vanished, and no new one is `UP` in its place.
+    /// - More instances are `DOWN` than were `DOWN` or `STARTING` before.
+    /// - The service no longer has an instance that is `UP`.
+    ///
+    /// An instance that deregisters, or that leaves while it is `OUT_OF_SERVICE`, has not vanished.
     fn judge(&self, is_final: bool, had_outage: bool) -> Option<Unhealthy> {
         let all =
             |matches: &dyn Fn(&Tracked) -> bool| self.instances.values().filter(|one| matches(one)).collect::<Vec<_>>();

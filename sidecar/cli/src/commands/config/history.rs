@@ -18,6 +18,9 @@ use crate::{
 };
 
 /// Show who changed the settings, when, and from which values
+///
+/// Consecutive direct changes appear as one. A direct deletion, or a direct change before a restore, appears only if an
+/// edit has recorded the key.
 #[derive(Args, Debug)]
 pub(crate) struct History {
     #[command(flatten)]

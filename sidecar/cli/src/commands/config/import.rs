@@ -1,4 +1,8 @@
 //! `quorate config diff` and `import`: compares a settings file with the ensemble, and applies it.
+//!
+//! A document for the profiles `a, b` or `a | b` goes to both contexts, and the older key `spring.profiles` works like
+//! `spring.config.activate.on-profile`. Other conditions cannot be stored, because a context belongs to one profile.
+//! `--prune` does not remove keys that an ACL hides from the caller.
 
 use std::path::PathBuf;
 
@@ -36,6 +40,9 @@ pub(crate) struct Diff {
 ///
 /// A document with spring.config.activate.on-profile goes to the context of that profile. A list in the file replaces
 /// the stored list.
+///
+/// To copy an export of one context to another, pass --profile or --no-profile. From an export of several contexts,
+/// --profile selects one. Exits with code 2 if an entry cannot be stored.
 #[derive(Args, Debug)]
 pub(crate) struct Import {
     #[command(flatten)]

@@ -29,6 +29,8 @@ impl Scope {
 
 /// The applications whose reports decide about an edit: the one that it names, and `read_by`. Any team can claim in its
 /// own reports to read any context, so only the operator adds applications.
+///
+/// With `--read-by application`, the reports of all applications decide, as for the shared settings.
 pub(super) async fn concerned(
     target: &Target,
     client: &Client,

@@ -21,6 +21,8 @@ use crate::{
 };
 
 /// Undo a change, or return to an earlier revision, in a new edit
+///
+/// To undo a rollback or a direct deletion, name its revision. Exits with code 3 if the revision is unknown.
 #[derive(Args, Debug)]
 pub(crate) struct Rollback {
     #[command(flatten)]

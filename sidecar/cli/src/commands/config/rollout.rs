@@ -173,6 +173,8 @@ impl<'a> Rollout<'a> {
     }
 
     /// What the keys of the edit do in a replica, if it has applied them and says so.
+    ///
+    /// A replica with too many shadowed or unused keys to report can appear to use them.
     pub(super) fn effect(&self, report: &ReplicaReport) -> Option<Effect> {
         let effects = self.scope.keys.iter().filter_map(|key| self.effect_of(key, report));
         effects.max().filter(|_| report.state == ReplicaState::Applied)
@@ -212,6 +214,8 @@ impl<'a> Rollout<'a> {
     }
 
     /// Describes the replicas whose sessions have closed or expired before they reported on the edit.
+    ///
+    /// They fail the command if no other replica has reported on it.
     pub(super) fn departures(&self) -> Option<String> {
         let is_present = |session| self.reports.iter().any(|report| report.session == session);
         let has_left = |session: &&u64| !self.accepted.contains(session) && !is_present(**session);
@@ -237,6 +241,8 @@ impl<'a> Rollout<'a> {
     }
 
     /// The keys that at least one replica ignores, and that none binds.
+    ///
+    /// This does not account for Spring replicas, or for code that iterates over all settings.
     pub(super) fn unbound(&self) -> Vec<Unbound<'a>> {
         let indexed: Vec<_> = self.reports.iter().map(KeyStates::new).collect();
         let unbound = |KeyChange { context, key, .. }: &'a KeyChange| {

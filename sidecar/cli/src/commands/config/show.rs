@@ -23,6 +23,8 @@ use crate::{
 /// Show an application's effective settings, their origins, and which replicas have applied or rejected them
 ///
 /// Without an application, lists all applications. A replica's own defaults and environment variables are not shown.
+///
+/// A replica is deviating if it overrides a key or needs a restart.
 #[derive(Args, Debug)]
 pub(crate) struct Show {
     /// The application; `application` has the settings that all share

@@ -10,6 +10,8 @@ use crate::{exit::Failure, output};
 const REASON_CHARS_MAX: usize = 250;
 
 /// Reverts `committed` in a new edit, unless one of its keys has changed again. The error says whether the edit remains.
+///
+/// An edit that has removed a key can be reverted only if the history has recorded it.
 pub(super) async fn undo(
     target: &Target,
     client: &Client,
