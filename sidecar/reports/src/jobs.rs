@@ -1,4 +1,12 @@
 //! Scheduled jobs with their recent runs.
+//!
+//! A job has a problem in these states:
+//!
+//! - `failing`: its last finished run failed, or was stopped, cancelled or lost.
+//! - `overdue`: no replica has taken a due time for two minutes, or a clock that was ahead has stopped the job.
+//! - `stuck`: a run has taken longer than `stuck_after`, and ten times as long as every recorded successful run.
+//!
+//! A paused job is never `failing` or `overdue`, but has a problem if a replica ignores the pause.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,16 @@
 //! Locks and elections with their wait queues.
+//!
+//! Unless it belongs to a job or an election, a lock is stuck in any of these cases:
+//!
+//! - Its first waiter has waited for `stuck_after`.
+//! - Its exclusive holder requested it that long ago, and at least three callers have given up waiting since, however
+//!   long ago they did. With clients that create one node instead of two, such as Curator, six callers must give up.
+//! - It has a waiter, and all its readers or holders of permits requested it that long ago.
+//!
+//! Callers with a wait of zero leave no trace, and are not counted.
+//!
+//! Curator's `LeaderSelector` and kazoo's `Election` have the same nodes as a lock. If no contender identifies its
+//! kind, a path with the word `leader`, `leaders`, `election` or `elections` counts as an election.
 
 use std::time::{Duration, SystemTime};
 

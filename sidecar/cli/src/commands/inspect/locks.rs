@@ -29,6 +29,8 @@ pub(crate) enum Locks {
 /// List all locks and elections that have a holder, stuck ones first
 ///
 /// AGE is the time since the holder requested the lock, and WAITING is how long the first waiter has waited.
+///
+/// Ages use this machine's clock. Unlike `show`, the list can be briefly wrong about a lock that is changing hands.
 #[derive(Args, Debug)]
 pub(crate) struct List {
     /// List only locks whose path, or whose contender's name, host, task or session, contains this text
@@ -63,6 +65,8 @@ pub(crate) struct Show {
 ///
 /// The next waiter acquires the lock immediately, possibly before the evicted holder has stopped. Holders that use
 /// Curator or kazoo are not notified. Exits with code 3, and changes nothing, if no contender has the token.
+///
+/// A paused waiter of a semaphore can reappear as the first waiter. Evict that entry too.
 #[derive(Args, Debug)]
 pub(crate) struct Evict {
     /// Path of the lock or election; a name without a leading slash is below /locks

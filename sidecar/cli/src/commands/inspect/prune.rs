@@ -28,7 +28,7 @@ pub(crate) struct Prune {
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = duration)]
     older_than: Duration,
 
-    /// Print what would be deleted, and delete nothing
+    /// Print what would be deleted, and delete nothing; this does not test the permission to delete
     #[arg(long)]
     dry_run: bool,
 

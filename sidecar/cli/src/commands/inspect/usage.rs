@@ -1,4 +1,10 @@
 //! `quorate top` and `quorate du`: the clients that cause load, and the subtrees that take space.
+//!
+//! `top` lists only the sessions that are connected at the end of the interval. If all endpoints are observers, it
+//! measures only those.
+//!
+//! In `du`, `MEMORY` adds a fixed overhead per node to `DATA`. The size of the whole tree, which the budget limits,
+//! also counts paths, ACLs and sessions.
 
 use std::time::Duration;
 
@@ -17,6 +23,8 @@ use crate::{
 ///
 /// Measures the sessions on all members and observers once, and warns of each server that it could not measure. IN is
 /// the traffic from the client to its server, and MEMORY is that of its ephemeral nodes.
+///
+/// HTTP callers appear as the gateway's sessions, without their cached reads.
 #[derive(Args, Debug)]
 pub(crate) struct Top {
     /// Measure to sort by
