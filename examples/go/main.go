@@ -1,4 +1,6 @@
 // This program uses Quorate's HTTP API with only the standard library. Start `quorate dev` first.
+//
+// It reads QUORATE_HTTP, QUORATE_TOKEN_FILE and QUORATE_TOKEN. On Linux, SSL_CERT_FILE names the CA for an https:// address.
 package main
 
 import (

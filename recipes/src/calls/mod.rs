@@ -10,6 +10,11 @@
 //! makes that safe. Any other call is processed at most once. The manual has the rules for retries and ejection, in
 //! `docs/guides/calling-services.md`.
 //!
+//! A service prevents a retry by sending 502 or 504 as `application/problem+json`, or a gRPC error with
+//! `grpc-retry-pushback-ms: -1`. Do that when its own call has failed, so that retries do not multiply along a chain of
+//! services. The header `quorate-interrupted` also prevents a retry. The starter adds it to any error response after
+//! interrupted work under a lock or a role.
+//!
 //! Some requests cannot be sent again:
 //!
 //! - A streamed request body, which every gRPC call has, is retried only if no instance has read from it, or if all of it,
@@ -21,6 +26,13 @@
 //!
 //! An instance that is unreachable, keeps failing or leaves calls unanswered receives no calls until it recovers. Its
 //! pending calls continue. Declare calls that are meant to be slow with [`HealthyWithin`].
+//!
+//! A call is *unanswered* if it times out or exceeds that time. Unless you have set the time, a cancellation after 500 ms
+//! counts too. Once a call has exceeded both that time and 5 s, its instance is probed. If the instance is ejected as
+//! unreachable or for unanswered calls, a read or marked call is then also sent to another one.
+//!
+//! Only a real call can show that an instance no longer hangs. Every 2 s, one read or marked call is therefore a *trial*,
+//! and also goes to a healthy instance 100 ms later. Without such calls, another call is the trial every 30 s, and can fail.
 //!
 //! An instance that hangs on one route but responds on others is not ejected, so cover that with a
 //! [health check](crate::App::check). With little traffic, the calls before the ejection can time out, even if they are reads.

@@ -143,7 +143,8 @@ impl Boot {
     /// for 10 s, so send heartbeats more often than axum's default of 15 s. A timeout that you set covers the body too.
     ///
     /// [`CalledService`](crate::CalledService) shows how to add middleware. For a declared service, a middleware can shorten
-    /// the default timeout, but cannot read or extend it, and is dropped when it passes. Set a timeout to avoid that.
+    /// the default timeout, but cannot read or extend it, and is dropped when it passes. To avoid that, set a timeout in
+    /// the settings or on the request, for example with `ClientBuilder::with_init`.
     ///
     /// HTTPS needs the `https` feature, or a TLS feature of your own dependency on reqwest. The files of
     /// `quorate.calls.tls` are checked every 5 s. If they are invalid, the service logs an error and keeps the previous ones.
