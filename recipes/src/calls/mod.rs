@@ -7,8 +7,14 @@
 //! # Retries
 //!
 //! A failed call is retried on another instance if it was not processed, or if its HTTP method or the mark [`Idempotent`]
-//! makes that safe. Any other call is processed at most once. The manual has the rules for retries and ejection, in
+//! makes that safe. Any other call is processed at most once. The manual lists the failures that cause a retry or an ejection, in
 //! `docs/guides/calling-services.md`.
+//!
+//! Retrying a call that has reached an instance needs another responsive instance that has not just returned two errors in
+//! a row. After a 502 or 504, one error disqualifies an instance.
+//!
+//! A retry waits for a `Retry-After` or gRPC pushback of up to 5 s and half of the remaining timeout. With a longer one, it
+//! goes immediately, to an instance without a recent error.
 //!
 //! A service prevents a retry by sending 502 or 504 as `application/problem+json`, or a gRPC error with
 //! `grpc-retry-pushback-ms: -1`. Do that when its own call has failed, so that retries do not multiply along a chain of

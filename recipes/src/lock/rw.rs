@@ -43,6 +43,9 @@ use crate::{
 /// The node layout is that of Curator's `InterProcessReadWriteLock`, with which the lock can share a path.
 ///
 /// A `Mutex` at the same path acts as a writer for Rust clients, but Curator's read-write lock ignores it.
+///
+/// A writer in Curator 5.4 that acquires the read lock and then releases the write lock does not keep its position, so a
+/// waiting writer, in Java or Rust, can get in. Do not downgrade with that version.
 #[derive(Debug, Clone)]
 pub struct RwLock {
     readers: WaitQueue,
