@@ -6,7 +6,7 @@ use quorate_tree::MemberId;
 
 /// Formats one line per member, with its peer and client addresses, or nothing for a single member. The second port is
 /// unused, but ZooKeeper's clients require two different ports. A member without a `reported` client address keeps the
-/// one in the `published` text.
+/// one in the `published` text, so that its failure triggers no watches.
 pub(super) fn member_lines(
     peers: &BTreeMap<MemberId, String>,
     reported: &BTreeMap<MemberId, String>,

@@ -1,4 +1,8 @@
 //! The ZooKeeper handshake, which opens or resumes a session.
+//!
+//! ZooKeeper derives a session's password from its id. Here it is random, so that knowing an id is not enough to take
+//! over a session. When a session moves, its old connection is closed immediately rather than at its next write,
+//! because reads on it could be stale.
 
 use std::time::Duration;
 

@@ -6,6 +6,18 @@
 //!
 //! Requests behind an authentication request wait for it, and those behind a request that closes the connection are
 //! ignored.
+//!
+//! Unusual requests differ from ZooKeeper 3.9 in these ways:
+//!
+//! - `addauth` gets its response in request order, not ahead of the requests in flight, because clients match responses
+//!   by order.
+//! - The internal operations `deleteContainer` (20) and `createSession` (-10) fail with `UNIMPLEMENTED` and close the
+//!   connection, because the former bypasses ACLs.
+//! - `createTTL` without a TTL flag fails with `BAD_ARGUMENTS`. ZooKeeper can crash, or in a multi creates an ordinary
+//!   node.
+//! - A null path, list or id fails with `MARSHALLING_ERROR` or another error of the request, unless clients rely on it
+//!   being treated as empty.
+//! - Characters outside the Basic Multilingual Plane are returned unchanged, not as question marks.
 
 use bytes::Bytes;
 use quorate_tree::{

@@ -1,6 +1,7 @@
 //! Serves an attached session on its connection: reads request frames, and writes responses and events.
 //!
-//! Any request counts as a heartbeat, and a ping is answered once the lease is renewed.
+//! Any request counts as a heartbeat, and a ping is answered once the lease is renewed. That response proves that the
+//! session is alive, and unlike in ZooKeeper it can overtake others.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,7 @@
 //! Parses `reconfig` requests and the contents of `/zookeeper/config`.
+//!
+//! In a request, the election port and the part after `;` are validated but unused, because each member publishes its
+//! own client address. The node's `version=` is the zxid of its update, in hexadecimal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

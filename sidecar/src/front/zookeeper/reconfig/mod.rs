@@ -33,7 +33,7 @@ const AUDITED_AS: &str = "change_members";
 const DONE_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A parsed request. Parse errors are reported only after the client has been authorized.
+/// A parsed request. Parse errors are reported only after the client has been authorized, unlike in ZooKeeper.
 pub(super) struct ReconfigRequest {
     xid: i32,
     change: Result<Change, String>,
