@@ -3,6 +3,9 @@
 //! Clients record each edit of the context `/config/orders` in a child of `/config.quorate-history/orders`. Those nodes
 //! have the context's grants in the access policy. A record's first line must name the client that creates it, and its
 //! data cannot be replaced. Because those grants are implicit, the history must not be a way around a quota.
+//!
+//! The records are outside the root of the settings, because Spring and released tools would read nodes below it as
+//! settings or applications.
 
 use crate::{
     Create, HISTORY_LEVEL, Identity, Refusal, Tree, caller_name,

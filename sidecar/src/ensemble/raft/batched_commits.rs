@@ -3,7 +3,7 @@
 //! openraft sends each follower an empty request as soon as the commit index advances. Under load, the next entry is
 //! proposed right afterwards. Sending both requests together costs both members one packet and one wake-up instead of
 //! two. An empty request therefore yields to the tasks that are ready to run, which also lets this member respond to
-//! its own clients first. It never waits for a timer.
+//! its own clients first. It never waits for a timer, which would delay every write through a follower.
 
 use std::{
     pin::Pin,
