@@ -2,6 +2,10 @@
 //!
 //! Suspicion is short, and only starts a search for a better server. Giving up on an attempt takes seconds. A rescue
 //! moves the session, and must fit into its lease.
+//!
+//! By default, a client sends a heartbeat every second, probes other servers if one is unanswered for 0.5 to 2.5 s, and
+//! reconnects after 6.7 s without a renewal. It allows 3 s for connecting, and 6.3 s for resuming its session, or 3.3 s
+//! at a preferred endpoint.
 
 use std::time::Duration;
 

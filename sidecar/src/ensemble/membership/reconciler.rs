@@ -9,9 +9,6 @@
 //! responded and support the initial feature level, the leader sets that level first.
 //!
 //! It also keeps `/zookeeper/config` up to date.
-//!
-//! A member that has left Raft's membership no longer receives the log, so it learns of its removal from a handshake
-//! with a serving leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
