@@ -2,6 +2,19 @@
 //!
 //! An older server replies with a listing. The client then applies the same rules itself, and watches the nearest
 //! contender that blocks it.
+//!
+//! A holder can hand a mutex over to the next waiter of its session before the release commits
+//! (`docs/decisions/0029-turns.md`). Failures then have these effects:
+//!
+//! - If the connection is lost, the client stops handing over. A successor that has started is protected by the same
+//!   lease, and the release is resent in order.
+//! - If the session is lost, the holder and the successor lose the lock together.
+//! - If the holder was evicted, the successor is first anyway.
+//! - If the successor was evicted, it starts only if its grant is recent and preceded the notification, and is then an
+//!   evicted holder whose fenced writes fail.
+//! - If the caller of `release` is cancelled, the release keeps its position in the outbox.
+//! - If the release is rejected, the cleanup task retries it. Meanwhile, the finished holder's nodes only keep other
+//!   contenders waiting.
 
 use std::{fmt, future::pending};
 

@@ -9,6 +9,19 @@
 //! Notifications follow changes of permission, never changes of hidden data, so they disclose nothing that a read would
 //! not. The ZooKeeper protocol has no `Resync`. Its persistent watches catch up by a reconnect after a policy change,
 //! and by a change event after an ACL change.
+//!
+//! Older SDKs ignore `Resync` on a one-shot watch. That suits them, because their holders stop watching after one
+//! denied read, and their waiters leave a node behind. The withheld event reaches them as an ordinary one.
+//!
+//! Closing the affected connections is only a fallback: one wrong policy would disconnect every client twice, and
+//! Curator gives up leadership on each disconnect. Keeping the events of persistent watches would need unbounded
+//! memory, and disclose the names of unreadable nodes.
+//!
+//! Even a brief denial interrupts a holder, because it could be evicted without noticing. A denied session may delete
+//! its own ephemeral nodes, so that it blocks no queue. It could already do that by closing.
+//!
+//! Limits: ACL changes have no zxid. A persistent watch of a ZooKeeper client therefore misses a change that an ACL hid
+//! if the client is disconnected while that ACL is replaced.
 
 use std::{
     collections::{HashMap, HashSet},

@@ -2,6 +2,18 @@
 //!
 //! The command names the attachment of that process, so it has no effect if the session has been resumed since, here or
 //! on another server. If this server stops or has no quorum, the session timeout applies.
+//!
+//! The client sends a pidfd of its process with its first bytes, as `SCM_RIGHTS` data. Once the connection has closed
+//! and the pidfd reports an exit, the server proposes the same command as for a timeout, which needs no feature level.
+//! Asking a local layer for proof of a failure is an idea from Falcon (Leners et al., SOSP 2011).
+//!
+//! A pidfd cannot refer to a later process, and works across PID namespaces. A proxy drops it, and a client that passes
+//! another process's pidfd can expire only its own session. The alternatives are weaker:
+//!
+//! - A proxy or a restart can close the connection while the holder still has its lease.
+//! - `SO_PEERCRED` and `SO_PEERPIDFD` may identify a proxy. The first yields no id across PID namespaces, and the
+//!   second needs Linux 6.5.
+//! - kqueue monitors a process id, and the server runs on macOS only for development.
 
 use std::{sync::Arc, time::Duration};
 
