@@ -18,21 +18,27 @@ class Check:
     tentative: bool = False
 
 
-def exports(crate: Json, module: Json, prefix: str) -> Iterator[tuple[str, int]]:
+def is_hidden(item: Json) -> bool:
+    return "doc(hidden)" in str(item["attrs"])
+
+
+def exports(crate: Json, module: Json, prefix: str, skip_hidden: bool = False) -> Iterator[tuple[str, int]]:
     """Each public path below a module, with the id of its item."""
     _, contents = variant(module["inner"])
     for id in contents.get("items") or contents.get("variants", []):
         item = crate["index"][str(id)]
+        if skip_hidden and is_hidden(item):
+            continue
         name = item["name"]
         if use := item["inner"].get("use"):
             id, name = use["id"], use["name"]
             item = crate["index"].get(str(id))
             if use["is_glob"]:
-                yield from exports(crate, item, prefix)
+                yield from exports(crate, item, prefix, skip_hidden)
                 continue
         yield f"{prefix}::{name}", id
         if item and "module" in item["inner"]:
-            yield from exports(crate, item, f"{prefix}::{name}")
+            yield from exports(crate, item, f"{prefix}::{name}", skip_hidden)
 
 
 class Program:

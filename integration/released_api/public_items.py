@@ -1,6 +1,6 @@
 """Compares public-items.txt with the working tree, so that every addition to the Rust API shows in a review.
 
-With QUORATE_GENERATE=1, it rewrites the file instead.
+With QUORATE_GENERATE=1, it rewrites the file instead. In both cases, it rejects new types that cannot grow (closed_types.py).
 """
 
 import difflib
@@ -9,8 +9,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from main import ROOT, library_names, rustdoc_json
-from program import exports
+from closed_types import new_closed_types
+from main import RECORDINGS, ROOT, Release, library_names, rustdoc_json
+from program import exports, is_hidden
 from syntax import Json, variant
 
 LIST = Path(__file__).with_name("public-items.txt")
@@ -36,7 +37,7 @@ def members(crate: Json, item: Json) -> Iterator[Json]:
 def describe(path: str, item: Json) -> str:
     if item is None:
         return f"{path} re-export\n"
-    notes = ["hidden"] * ("doc(hidden)" in str(item["attrs"])) + ["deprecated"] * bool(item["deprecation"])
+    notes = ["hidden"] * is_hidden(item) + ["deprecated"] * bool(item["deprecation"])
     return " ".join([path, variant(item["inner"])[0], *notes]) + "\n"
 
 
@@ -52,6 +53,14 @@ def lines_of(name: str, crate: Json) -> Iterator[str]:
             yield from (describe(f"{path}::{member['name']}", member) for member in members(crate, item))
 
 
+def reject_closed_types(crates: dict[str, Json]) -> None:
+    [recording] = RECORDINGS.glob("*.json.gz")
+    released = Release.load(recording).checks
+    if closed := sorted(path for name, crate in crates.items() for path in new_closed_types(name, crate, released)):
+        advice = "these items could not grow after a release: add #[non_exhaustive], and give a tuple's fields names"
+        sys.exit("\n".join([*closed, advice]))
+
+
 def main() -> None:
     # The protocol definitions already show what the code of quorate-proto gains.
     names = [name for name in library_names(ROOT) if name != "quorate_proto"]
@@ -62,6 +71,7 @@ def main() -> None:
     elif difference := [*difflib.unified_diff(LIST.read_text().splitlines(keepends=True), current, n=0)]:
         sys.exit(f"{''.join(difference)}{LIST.relative_to(ROOT)} is stale: run QUORATE_GENERATE=1 .ci/api")
     print(f"== {len(current) - 1} public items")
+    reject_closed_types(crates)
 
 
 if __name__ == "__main__":
