@@ -1,6 +1,8 @@
 //! Checks the direction of imports in the workspace's crates by reading their sources. Test code is exempt, except
 //! from the order of the server's top-level layers.
 
+mod error_text;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -101,10 +103,8 @@ fn modules_that_read_settings_do_not_import_those_that_edit_them() {
 /// Files that import each other, directly or not, can only be understood together.
 #[test]
 fn no_import_cycle_has_more_than_two_files() {
-    let manifest = include_str!("../../Cargo.toml");
-    let members = manifest.lines().find(|line| line.starts_with("members = ")).expect("the workspace has members");
     // The tour is a single file, without `src`.
-    for member in members.split('"').skip(1).step_by(2).filter(|member| *member != "examples/tour") {
+    for member in workspace_members().filter(|member| *member != "examples/tour") {
         let found = describe_cycles(&Sources::read(&format!("../{member}/src")).files(), 2);
         let files: BTreeSet<&str> = found.lines().filter_map(|line| line.split(' ').next()).collect();
         let expected: &[&str] = if member == "sidecar/tree" { &TREE_CYCLE } else { &[] };
@@ -329,6 +329,12 @@ fn absolute(module: &str, path: &str) -> String {
     }
     here.push(path.strip_prefix("self::").unwrap_or(path));
     here.join("::")
+}
+
+fn workspace_members() -> impl Iterator<Item = &'static str> {
+    let manifest = include_str!("../../Cargo.toml");
+    let members = manifest.lines().find(|line| line.starts_with("members = ")).expect("the workspace has members");
+    members.split('"').skip(1).step_by(2)
 }
 
 /// Code lines of a folder of `src`; comments are left out.
