@@ -3,7 +3,7 @@
 //!
 //! The check knows names, not types, and relies on rustfmt's layout. It reports a search, or a comparison as text, of an
 //! expression that names an error. It also follows `let text = error.to_string()`, and reports every search in a
-//! function with a name such as `is_dns_error`. It cannot see:
+//! function with a name such as `is_dns_error` or `error_kind`. It cannot see:
 //!
 //! - text under another name, such as a parameter `text` or a field `path`;
 //! - a comparison with a constant or a variable, unless the left side is visibly text, as with `.to_string()`;
@@ -226,7 +226,10 @@ impl<'a> Function<'a> {
         let left = || last_operand(&tokens[..at]);
         match &tokens[at..] {
             ["fn", name, ..] => {
-                *self = Self { classifies_error: name.starts_with("is_") && names_error(name), ..Self::default() };
+                *self = Self {
+                    classifies_error: names_error(name) && (name.starts_with("is_") || name.starts_with("error_")),
+                    ..Self::default()
+                };
                 false
             }
             ["let", name, "=", value @ .., ";"] | ["let", "mut", name, "=", value @ .., ";"] => {
