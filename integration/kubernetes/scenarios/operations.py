@@ -8,7 +8,6 @@ from datetime import datetime
 from .. import images, overload
 from ..installation import Installation
 from ..load import APPLICATIONS, HOLDERS, Load, start_load
-from ..manual import Manual
 from ..tools import PREVIOUS, ROOT, Document, eventually, nodes, output, say
 
 MEMBERS = "statefulset/quorate"
@@ -144,24 +143,13 @@ def upgrade(site: Installation) -> None:
     site.binary = images.previous_binary()
     load = start_load(site, {"image": {"tag": PREVIOUS}})
     authority = site.members.secret("quorate-authority")
-    assert load.http_ttls() == {10}
+    assert load.http_ttls() == {40}
 
     site.check_out(ROOT)
     site.provide_command(images.binary("quorate"))
-    guide = Manual(ROOT, "../../CHANGELOG.md")
-    restart_http_holders(load, "setting the TTL", guide.block("With the Helm chart", "set env"))
     upgrade_to(load, images.VERSION)
-    restart_http_holders(load, "removing the TTL", guide.inline("With the Helm chart", "QUORATE_LOCK_TTL_MS-"))
-    assert "TTL" not in str(site.shop.get("deployment/holder-http")["spec"])
     upgrade_to(load, next_tag)
     assert site.members.secret("quorate-authority") == authority
-
-
-def restart_http_holders(load: Load, what: str, commands: str) -> None:
-    with harmless(load, what), replacing(load.site, "holder-http"):
-        load.site.sh(commands.replace("NAME", "holder-http"))
-        wait_for_application(load.site)
-    assert load.http_ttls() == {40}
 
 
 def upgrade_to(load: Load, tag: str) -> None:
