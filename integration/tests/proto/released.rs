@@ -17,6 +17,7 @@ const RELEASED: &str = concat!(
     include_str!("released/6f03a1b.txt"),
     include_str!("released/655f3466.txt"),
     include_str!("released/c7323e47.txt"),
+    include_str!("released/e825d3b3.txt"),
 );
 const FILES: [&str; 6] = [
     "quorate/v1/tree.proto",

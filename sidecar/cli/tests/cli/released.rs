@@ -30,6 +30,7 @@ const RELEASED: &str = concat!(
     include_str!("../../../../integration/released/6f03a1b.txt"),
     include_str!("../../../../integration/released/655f3466.txt"),
     include_str!("../../../../integration/released/c7323e47.txt"),
+    include_str!("../../../../integration/released/e825d3b3.txt"),
 );
 
 #[test]
