@@ -38,6 +38,11 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "reports a repeated error once, whatever its wording",
     },
     Exception {
+        file: "recipes/starter/src/calls/tls.rs",
+        code: &["scheme is not http"],
+        reason: "hyper's error has a private type and lacks the URL of a redirect, and only a hint depends on it",
+    },
+    Exception {
         file: "recipes/starter/src/middleware/rejection.rs",
         code: &["REJECTIONS.iter()"],
         reason: "axum's rejections reach a middleware only as text, and rewriting them is released behavior",
