@@ -1,4 +1,6 @@
 //! Determines where a TCP connection comes from. All checks for a local caller rely on this address.
+//!
+//! A DNS query over UDP is judged by its source alone.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

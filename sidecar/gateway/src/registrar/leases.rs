@@ -9,7 +9,7 @@
 //! - If all leases expire after an earlier deregistration, the instance is removed once a check fails, or if it has
 //!   none.
 //! - After its port was unreachable, the instance returns only after a repeat, because another program may have the
-//!   port.
+//!   port. One that takes it between two probes can go unnoticed, unless the instance has a `ttl_ms` check.
 //! - The newest definition of a remaining worker applies. A request without `worker` has effect until the next repeat.
 //! - After a restart, a removal can take 10 s. Another restart in that time leaves the instance to its checks.
 

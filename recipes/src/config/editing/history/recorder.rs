@@ -254,6 +254,8 @@ impl Image {
 
 /// Gives the directory the context's ACL, and prunes it. Returns the context's czxid, or `None` if the directory would
 /// reveal what the context hides.
+///
+/// Pruning precedes the transaction, because concurrent edits would otherwise conflict over deleting the same record.
 async fn prepare_directory(client: &Client, context: &str) -> quorate::Result<Option<u64>> {
     let AclList { acl: wanted, stat, .. } = client.get_acl(context).await?;
     let path = directory::path(context);
