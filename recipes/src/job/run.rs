@@ -1,7 +1,6 @@
 //! The loop of one replica: waits for a due time or a request, acquires the job's lock, and runs the application's code.
 
 use std::{
-    error::Error as StdError,
     fmt::Display,
     future::pending,
     ops::Deref,
@@ -15,6 +14,7 @@ use std::{
 use futures_util::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use quorate::{ChildrenEvent, DataEvent, WatchStream};
+use quorate_common::error_chain;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -278,7 +278,7 @@ impl Replica<'_> {
                 Ok(Start::Postponed) => return Some(RETRY_DELAY),
                 Err(error) => {
                     let path = self.job.path();
-                    tracing::warn!(path, %due, error = &error as &dyn StdError, "failed to start a job run; retrying");
+                    tracing::warn!(path, %due, error = %error_chain(&error), "failed to start a job run; retrying");
                     self.supervisor.report_denial(&error, RETRY_DELAY);
                     return Some(RETRY_DELAY);
                 }
@@ -414,7 +414,7 @@ impl Settings {
         let handled = self.finish(&held, plan, started, Finished { outcome, duration, error }).await;
         self.unlock(&held).await;
         if let Err(error) = &handled {
-            tracing::warn!(path, %due, error = error as &dyn StdError, "failed to record the result of a job run");
+            tracing::warn!(path, %due, error = %error_chain(error), "failed to record the result of a job run");
         }
         handled.ok()
     }

@@ -6,7 +6,7 @@ use quorate::{
     Client,
     internal::{Deletions, locked_work},
 };
-use quorate_common::LogThrottle;
+use quorate_common::{LogThrottle, error_chain};
 use tokio::task::futures::TaskLocalFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
@@ -159,7 +159,7 @@ impl Admission {
         if let Some(error) = error.filter(|error| !matches!(error, LockError::Busy { .. }))
             && self.failure_log.is_due()
         {
-            tracing::warn!(name, error = error as &dyn std::error::Error, "work under a lock did not start");
+            tracing::warn!(name, error = %error_chain(error), "work under a lock did not start");
         }
     }
 }

@@ -19,7 +19,7 @@ use quorate::{
     Client,
     internal::{application_runtime, check_process, holders, shared_state, timer_runtime},
 };
-use quorate_common::LogThrottle;
+use quorate_common::{LogThrottle, error_chain};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -140,7 +140,7 @@ impl Supervisor {
             tracing::error!(
                 kind,
                 name,
-                error = error as &dyn std::error::Error,
+                error = %error_chain(error),
                 "task has stopped permanently; fix the cause and restart the instance"
             );
             self.update(|health| health.fail(self.kind, "", &error.to_string(), self.now()));

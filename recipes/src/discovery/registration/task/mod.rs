@@ -15,6 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use quorate::{Client, CreateMode, DataEvent, Error, Node, RetryPolicy, SessionId, Stat, TxnOp, retry::Delays};
+use quorate_common::error_chain;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -560,7 +561,7 @@ impl Task {
         if self.report.borrow().error.as_ref().is_some_and(|reported| reported.to_string() == message) {
             return;
         }
-        tracing::warn!(path = %self.path, error = &error as &dyn std::error::Error, "registration was rejected; retrying");
+        tracing::warn!(path = %self.path, error = %error_chain(&error), "registration was rejected; retrying");
         self.report.send_modify(|report| report.error = Some(error));
     }
 
@@ -570,7 +571,7 @@ impl Task {
         // The client logs why it has closed, and its owner may continue with another one.
         if !matches!(error, DiscoveryError::Ended) {
             tracing::warn!(
-                path = %self.path, error = &error as &dyn std::error::Error,
+                path = %self.path, error = %error_chain(&error),
                 "failed to register the instance; not retrying until it is updated or registered again"
             );
         }
