@@ -1,4 +1,5 @@
 //! Calls use TLS where it is asked for, verify the registered address, and never fall back to plaintext.
+#![allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
 
 use std::{net::SocketAddr, sync::Arc};
 

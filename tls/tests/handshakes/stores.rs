@@ -107,6 +107,7 @@ async fn a_version_1_client_certificate_needs_its_private_key() {
 
     let server = open(&fixture("server.p12"), text("changeit"), "ca.pem").unwrap();
     let server = Acceptor::new(server, Clients::HaveCertificates, &[]);
+    #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(fixture("ca.pem")).unwrap()).unwrap();

@@ -1,4 +1,5 @@
 //! Health checks, against servers that the tests run on loopback.
+#![allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
 
 use std::{net::SocketAddr, sync::Arc};
 
