@@ -150,3 +150,32 @@ async fn middleware_runs_for_declared_services_and_other_hosts() {
         assert_eq!(response.text().await.unwrap(), format!("Some({callee:?})"));
     }
 }
+
+/// Sends the request without the environment's proxy, and wraps its error.
+fn wrap_error<'a>(
+    request: Request,
+    _: &'a mut Extensions,
+    _: Next<'a>,
+) -> BoxFuture<'a, reqwest_middleware::Result<Response>> {
+    Box::pin(async {
+        let response = reqwest::Client::builder().no_proxy().build()?.execute(request).await;
+        let response = response.map_err(reqwest_middleware::Error::from);
+        Ok(anyhow::Context::context(response, "the call failed")?)
+    })
+}
+
+#[tokio::test]
+async fn failed_lookup_is_recognized_inside_the_error_of_a_middleware() {
+    let wiring = async |boot: Boot| -> Result<_> {
+        let http = ClientBuilder::from_client(boot.http(["stock"]).await?).with(wrap_error).build();
+        let call = async |State(http): State<HttpClient>| {
+            http.get(crate::startup::unresolvable_url()).send().await.unwrap_err().to_string()
+        };
+        Ok(boot.service(http).route("/call", get(call)))
+    };
+    let service = builder().start(wiring).await.unwrap();
+
+    let error = service.http().get(service.url("/call")).send().await.unwrap().text().await.unwrap();
+
+    assert!(error.contains("it is not declared"), "{error}");
+}

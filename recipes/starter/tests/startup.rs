@@ -537,7 +537,7 @@ async fn store(client: &Client, key: &str, value: &'static str) {
 }
 
 /// Its host has no dot, and is too long for DNS, so that a lookup fails without a query.
-fn unresolvable_url() -> &'static str {
+pub(crate) fn unresolvable_url() -> &'static str {
     format!("http://{}:80/", "a".repeat(64)).leak()
 }
 

@@ -95,6 +95,18 @@ async fn work_in_place_has_the_errors_of_run() {
 }
 
 #[tokio::test]
+async fn rejection_is_logged_with_its_cause() {
+    crate::logs::capture();
+    let ensemble = patient_ensemble(1).await;
+    let locks = locks(&client(&ensemble).await).name("logged-rejection");
+
+    let error = locks.run(Keys::all([0; 0]), |_| pending::<Result<(), LockError>>()).await.unwrap_err();
+
+    let cause = std::error::Error::source(&error).unwrap();
+    assert_eq!(crate::logs::count(&["logged-rejection", &format!("error={error}: {cause}")]), 1);
+}
+
+#[tokio::test]
 async fn work_is_interrupted_when_any_of_its_keys_is_lost() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
