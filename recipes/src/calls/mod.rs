@@ -11,7 +11,8 @@
 //! `docs/guides/calling-services.md`.
 //!
 //! Retrying a call that has reached an instance needs another responsive instance that has not just returned two errors in
-//! a row. After a 502 or 504, one error disqualifies an instance.
+//! a row. After a 502 or 504, one error disqualifies an instance. It qualifies again 5 s after its last error, or after a
+//! longer `Retry-After`. If no instance qualifies, the caller receives the last error or response.
 //!
 //! A retry waits for a `Retry-After` or gRPC pushback of up to 5 s and half of the remaining timeout. With a longer one, it
 //! goes immediately, to an instance without a recent error.
@@ -42,6 +43,7 @@
 //!
 //! An instance that hangs on one route but responds on others is not ejected, so cover that with a
 //! [health check](crate::App::check). With little traffic, the calls before the ejection can time out, even if they are reads.
+//! The default strategy avoids an instance for 5 s after a timeout, which can delay its ejection.
 //!
 //! # Another service at the same address
 //!
@@ -116,7 +118,8 @@ pub mod internal {
 
 /// Marks a call as safe to process more than once, so that it can be retried on another instance when its outcome is
 /// unknown. Insert it into the extensions of the request. The attempts of a marked call can overlap, and a slow one can
-/// take effect after the call has returned.
+/// take effect after the call has returned. Mark a `POST` if the service recognizes a repeated request, for example by
+/// an idempotency key.
 ///
 /// If the service has several instances, the response to an idempotent call is buffered until it is complete, for at
 /// most 100 ms and 1 MiB. The call can therefore be retried if the instance fails in the middle of a short response.

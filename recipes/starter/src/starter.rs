@@ -239,8 +239,9 @@ impl Starter {
     /// Creates a starter that reads the environment and the files that Spring Boot reads, such as `application.yml` in the
     /// working directory or in `config/`.
     ///
-    /// If the program links aws-lc, this makes it the default provider of rustls. Otherwise, if reqwest has TLS, it
-    /// installs ring. To select a provider yourself, call its `install_default` before this function.
+    /// If the program links aws-lc, this makes it the default provider of rustls. Otherwise, if reqwest has rustls, it
+    /// installs ring. To select a provider yourself, call its `install_default` before this function. A later call can
+    /// return an error.
     ///
     /// Without a default provider, some TLS clients panic, so build them after this call:
     ///

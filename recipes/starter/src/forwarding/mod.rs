@@ -60,7 +60,7 @@ use crate::{
 ///
 /// Only the wait for a holder has a time limit, after which the caller receives 503. It is 25 s, or
 /// `quorate.calls.NAME.timeout` for the service's own name. If the replicas serve TLS, they connect to each other with
-/// `quorate.calls.tls`, which needs no Cargo feature.
+/// `quorate.calls.tls`, which needs no Cargo feature. They trust its `ca` in addition to the system's CAs.
 ///
 /// These differences from a direct request remain:
 ///

@@ -11,6 +11,7 @@
 //! - After its port was unreachable, the instance returns only after a repeat, because another program may have the
 //!   port. One that takes it between two probes can go unnoticed, unless the instance has a `ttl_ms` check.
 //! - The newest definition of a remaining worker applies. A request without `worker` has effect until the next repeat.
+//! - A registration with the id of a worker that has deregistered gets 409.
 //! - After a restart, a removal can take 10 s. Another restart in that time leaves the instance to its checks.
 
 use std::{collections::VecDeque, time::Duration};
