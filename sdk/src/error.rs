@@ -97,7 +97,8 @@ pub enum Error {
         /// The server's description of the exhausted resource.
         message: String,
     },
-    /// The members' disks are nearly full, so writes are rejected. Reads still work.
+    /// The members' disks are nearly full, so writes are rejected. Reads and deletes still work, and locks can be
+    /// released. Retry with [`Client::retry`](crate::Client::retry) while an operator frees disk space.
     DiskFull,
     /// The response would exceed the maximum frame size.
     ResponseTooLarge {

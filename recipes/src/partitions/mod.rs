@@ -244,6 +244,9 @@ impl Partitions {
     /// can take it, its assigned replica keeps retrying. After a cooldown, which doubles from 30 s to 8 minutes, a replica
     /// takes back one partition, and the rest if that one lasts for another cooldown.
     ///
+    /// A partition whose task kills its process is delayed but never
+    /// skipped, so it stalls the share of each replica that takes it over.
+    ///
     /// ```no_run
     /// # async fn consume(_: quorate_recipes::Partition) -> std::io::Result<()> { Ok(()) }
     /// # async fn example(partitions: quorate_recipes::Partitions) -> quorate_recipes::Result<()> {

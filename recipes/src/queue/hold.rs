@@ -81,6 +81,9 @@ impl HoldState {
 /// acquire the lock, even immediately after a long pause. If an operator deletes the node or expires the session, the
 /// next holder starts immediately, and this one is notified shortly afterwards.
 ///
+/// A waiter whose node is deleted can also be granted before its client is notified. If a grant may have been unread for
+/// over 400 ms, as in a blocked runtime, or follows a wait of over 10 s, the waiter checks it again before it starts.
+///
 /// # Fencing
 ///
 /// If the session is lost, writes that this client started during the hold fail with [`quorate::Error::SessionLost`]
