@@ -54,6 +54,8 @@ pub struct Acl {
     /// The authentication scheme, such as `world`, `digest` or `auth`.
     pub scheme: String,
     /// The identity, in the format of the scheme.
+    ///
+    /// For `x509`, this is the subject in its exact RFC 2253 form, such as `CN=web,O=Acme`.
     pub id: String,
 }
 
@@ -64,6 +66,8 @@ impl Acl {
     }
 
     /// Grants `permissions` to every identity with which the client that sets the ACL has authenticated.
+    ///
+    /// Unlike an entry that names a certificate or a token, this works at every feature level.
     pub fn creator(permissions: Permissions) -> Self {
         Self { permissions, scheme: "auth".into(), id: String::new() }
     }

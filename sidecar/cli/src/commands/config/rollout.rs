@@ -174,7 +174,8 @@ impl<'a> Rollout<'a> {
 
     /// What the keys of the edit do in a replica, if it has applied them and says so.
     ///
-    /// A replica with too many shadowed or unused keys to report can appear to use them.
+    /// A replica with too many shadowed or unused keys to report can appear to use them. That can happen after a large
+    /// edit, after one that changes nothing, and in a replica that has just started.
     pub(super) fn effect(&self, report: &ReplicaReport) -> Option<Effect> {
         let effects = self.scope.keys.iter().filter_map(|key| self.effect_of(key, report));
         effects.max().filter(|_| report.state == ReplicaState::Applied)
