@@ -37,7 +37,8 @@
 //!
 //! # Spans
 //!
-//! The client and the recipes also create these `tracing` spans.
+//! The client and the recipes also create these `tracing` spans, which `tracing-opentelemetry` can export. The field
+//! `token` is the fencing token.
 //!
 //! | Span | Level | Covers | Fields |
 //! |---|---|---|---|

@@ -94,7 +94,7 @@ pub enum ConfigError {
     /// The history cannot be read, or a rollback is not possible.
     #[error(transparent)]
     History(#[from] super::HistoryError),
-    /// The edit is too large for one transaction.
+    /// The edit is too large for one transaction. If you split it, each part is atomic only on its own.
     #[error(
         "cannot commit an edit of {bytes} bytes: the limit is {bytes_max} bytes; split it into several edits, or use \
          smaller values"

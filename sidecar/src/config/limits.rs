@@ -27,7 +27,9 @@ pub const SESSION_TIMEOUT_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 pub const SESSION_INFLIGHT_MAX: usize = 1024;
 /// Maximum of a server's window of unapplied writes, where every 2 KiB of data counts as one more write.
 pub const MEMBER_INFLIGHT_MAX: usize = 16 * 1024;
-/// Maximum size of the large requests that one frontend has received but not processed.
+/// Maximum size of the large requests that one frontend has received but not processed. At the limit, one gRPC
+/// stream per 256 KiB of it may wait, and further streams are closed. A ZooKeeper client gets backpressure if it is
+/// waiting for responses, and is disconnected otherwise.
 pub const RECEIVED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Maximum number of events and bytes queued for one session. Beyond that, the connection is closed but the session

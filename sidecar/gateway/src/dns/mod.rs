@@ -25,7 +25,8 @@ use crate::Gateway;
 
 const TCP_CONNECTIONS_MAX: usize = 256;
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of UDP queries that wait for a view to open or for a host name. Others are answered immediately.
+/// The maximum number of UDP queries that wait for a view to open or for a host name. Further ones that would wait
+/// are dropped.
 const WAITING_QUERIES_MAX: usize = 256;
 /// Longer queries are cut off, and then fail to decode.
 const QUERY_BYTES_MAX: usize = 4096;

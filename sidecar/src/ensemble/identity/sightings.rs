@@ -9,7 +9,8 @@ use quorate_tree::MemberId;
 use super::lineage::Lineage;
 use crate::clock::{Clock, Moment};
 
-/// Limits the number of recorded applicants, because any host can apply to become a member.
+/// Limits the number of recorded applicants, because any host can apply to become a member. `quorate member list`
+/// omits further ones, but `quorate member add` still works for them.
 const APPLICANTS_MAX: usize = 16;
 
 /// How long a claim is remembered. A running server repeats its claim well within this time.

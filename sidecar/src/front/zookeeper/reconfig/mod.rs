@@ -3,6 +3,10 @@
 //! It does not pass through the session's queue, so the connection orders it: it starts after all earlier requests have
 //! completed, and later ones are held back until it finishes. Pings bypass it, because a new member can take longer
 //! than the session timeout to catch up. It has no task: if the connection closes, a proposed change still proceeds.
+//!
+//! The permission is checked before the arguments, whereas ZooKeeper checks it last. The response has the new contents
+//! of `/zookeeper/config`. A member that removes itself responds as soon as the change is committed, with the future
+//! server lines. The version in that response is valid for `fromConfig`, although the node later gets a higher one.
 
 use std::time::Duration;
 
