@@ -265,5 +265,5 @@ impl Running {
 }
 
 fn code<E: Display>(supervisor: &Supervisor, work: impl Future<Output = Result<(), E>> + Send + 'static) -> Code {
-    supervisor.as_parent(Box::pin(async { work.await.map_err(|error| format!("{error:#}")) }))
+    Box::pin(supervisor.as_parent(async { work.await.map_err(|error| format!("{error:#}")) }))
 }

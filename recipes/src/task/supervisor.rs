@@ -23,7 +23,7 @@ use quorate_common::{LogThrottle, error_chain};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{Apps, Code, OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
+use super::{Apps, OnOverrun, TaskKind, TaskStatus, health::Health, policy::OVERRUN, report};
 use crate::{Error, Result, error_class::is_denied, process};
 
 /// How often the state of an unhealthy task is evaluated, which also limits the writes of its report.
@@ -113,8 +113,8 @@ impl Supervisor {
     }
 
     /// Makes this task the parent of each recipe whose main loop runs in `work`.
-    pub(crate) fn as_parent(&self, work: Code) -> Code {
-        Box::pin(PARENT.scope(self.name.clone(), work))
+    pub(crate) fn as_parent<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        PARENT.scope(self.name.clone(), work)
     }
 
     /// Runs the main loop of a recipe. If it fails, the task is stopped until the application runs it again.
