@@ -54,9 +54,6 @@ async fn invalid_input_names_its_field_and_changes_nothing() {
     }
     let form = http.header("content-type", "text/plain").send(Method::POST, "/api/v1/config", valid).await;
     assert_eq!((form.status, form.code()), (415, "not_json"));
-    // The announced length is enough to reject a body.
-    let large = http.header("content-length", "1048577").send(Method::POST, "/api/v1/config", "{").await;
-    assert_eq!((large.status, large.code()), (413, "too_large"));
     assert_eq!(http.get("/api/v1/nothing").await.code(), "not_found");
     let deleted = http.send(Method::DELETE, "/api/v1/config", "").await;
     assert_eq!((deleted.status, deleted.headers["allow"].to_str().unwrap()), (405, "GET,HEAD,POST"));
@@ -174,4 +171,19 @@ async fn idle_sessions_and_views_make_space_for_new_ones() {
         .map(async |n| http.header("authorization", &format!("Basic dXU6{n:04}")).get("/api/v1/services").await.ok());
     users.buffer_unordered(8).count().await;
     eventually("the oldest sessions to be closed", async || (watches().await == 1_024).then_some(())).await;
+}
+
+#[tokio::test]
+async fn announced_length_is_enough_to_reject_a_body() {
+    let h = Harness::start(1).await;
+    let mut socket = TcpStream::connect(h.address(1, "http")).await.unwrap();
+    let head = "POST /api/v1/config HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
+
+    socket.write_all(format!("{head}content-length: 1048577\r\n\r\n{{").as_bytes()).await.unwrap();
+
+    let mut response = Vec::new();
+    while !String::from_utf8_lossy(&response).contains("too_large") {
+        assert_ne!(socket.read_buf(&mut response).await.unwrap(), 0, "{}", String::from_utf8_lossy(&response));
+    }
+    assert!(response.starts_with(b"HTTP/1.1 413"));
 }
