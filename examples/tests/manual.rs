@@ -175,7 +175,7 @@ fn check_dependency(file: &Path, name: &str, dependency: &Value, in_examples: &V
         let manifest = manifest(&format!("{path}/Cargo.toml"));
         manifest.get("features").and_then(Value::as_table).into_iter().flat_map(Table::keys).cloned().collect()
     } else {
-        assert_eq!(version(dependency), version(workspace), "version of {name} in {file:?}");
+        assert_eq!(release_series(dependency), release_series(workspace), "version of {name} in {file:?}");
         let umbrella = (name == "tokio").then(|| "full".to_owned());
         features(workspace).into_iter().chain(features(in_examples)).chain(umbrella).collect()
     };
@@ -193,8 +193,10 @@ fn dependencies(manifest: &str) -> Table {
     sections.flat_map(Table::clone).collect()
 }
 
-fn version(dependency: &Value) -> Option<&str> {
-    dependency.get("version").unwrap_or(dependency).as_str()
+/// The part of the version that compatible releases share, such as `1` or `0.13`.
+fn release_series(dependency: &Value) -> Vec<&str> {
+    let version = dependency.get("version").unwrap_or(dependency).as_str().unwrap();
+    version.split('.').take(if version.starts_with("0.") { 2 } else { 1 }).collect()
 }
 
 fn features(dependency: &Value) -> BTreeSet<String> {
