@@ -171,7 +171,8 @@ impl Timing {
 
 /// Rescue, which moves clients or the leadership before their leases expire.
 impl Timing {
-    /// How long an open connection may owe data without making progress. It is then replaced.
+    /// How long an open connection may owe data without making progress. It is then replaced. This takes at least one
+    /// election timeout, and at most two.
     pub(crate) fn stuck_after(self) -> Duration {
         RESCUE_MAX.clamp(self.election, self.election * 2)
     }
