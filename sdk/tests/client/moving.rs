@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{Client, SessionState};
-use quorate_proto::v1::EventKind;
+use quorate_proto::v1::{EventKind, goodbye::Reason};
 use quorate_sidecar::testing::TestEnsemble;
 use tempfile::NamedTempFile;
 use tonic::Status;
@@ -211,5 +211,34 @@ async fn pending_move_to_a_renewed_token_does_not_keep_a_client_with_a_silent_se
     tokio::select! {
         result = client.set("/a", "x").into_future() => panic!("{result:?}"),
         rescue = peer.stream() => assert!(!rescue.attach.keeps_stream),
+    }
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn pending_move_does_not_delay_reconnecting_after_a_failure() {
+    let mut peer = Peer::start().await;
+    let file = NamedTempFile::new().unwrap();
+    let (_client, old, _pending) = renewing(&mut peer, &file, HOUR).await;
+
+    drop(old);
+
+    assert!(!peer.stream().await.attach.keeps_stream);
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn pending_move_continues_if_the_old_server_reports_it_first() {
+    let mut peer = Peer::start().await;
+    let file = NamedTempFile::new().unwrap();
+    let (client, old, mut new) = renewing(&mut peer, &file, HOUR).await;
+
+    old.goodbye(Reason::Moved).await;
+    eventually("a suspension", async || matches!(client.state(), SessionState::Suspended { .. })).await;
+    new.attached(1).await;
+
+    tokio::select! {
+        result = client.set("/a", "x").into_future() => panic!("{result:?}"),
+        (number, _) = new.write() => assert_eq!(number, 1),
     }
 }

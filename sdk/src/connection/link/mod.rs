@@ -195,6 +195,8 @@ struct Stream {
 enum StreamEnd {
     /// The session may still be alive, so reconnect.
     Broken(ChangeReason, String),
+    /// The server says that another stream has the session.
+    Moved(String),
     Lost(LostReason),
     /// The client closed the session.
     Closed,
@@ -218,6 +220,7 @@ impl Link {
                 Ok(Some(stream)) => self.serve(stream).await,
                 // An abandoned client must not reconnect to close its session.
                 Err(_) if self.core.is_shut() => return,
+                Err(StreamEnd::Moved(message)) => Err(StreamEnd::Broken(ChangeReason::ConnectionLost, message)),
                 Err(StreamEnd::Broken(reason, message)) => {
                     self.suspend(reason, &message);
                     Ok(None)

@@ -134,8 +134,10 @@ impl Link {
             }
         };
         self.avoided = Some(stream.target.address.clone());
-        // The old server can report the move before the new one does.
-        if matches!(end, StreamEnd::Broken(..)) && !moving.is_terminated() {
+        // The old server can report a move before the new one does. If it has failed instead, only a rescue continues,
+        // because the target of any other move may have lost the quorum long ago.
+        let is_rescue = matches!(end, StreamEnd::Broken(..)) && reason == ChangeReason::ConnectionLost;
+        if (is_rescue || matches!(end, StreamEnd::Moved(_))) && !moving.is_terminated() {
             return self.finish_move(reason, moving.boxed()).await;
         }
         if options.follow_members && matches!(end, StreamEnd::Broken(ChangeReason::MemberLeft, _)) {
@@ -295,9 +297,9 @@ impl Link {
                             }
                         }
                         Settled::Heartbeat(asked_at) => self.proven(stream, asked_at),
-                        Settled::Again => {
-                            Some(broken("the session moved to another stream, or a write number was skipped"))
-                        }
+                        Settled::Again => Some(StreamEnd::Moved(
+                            "the session moved to another stream, or a write number was skipped".into(),
+                        )),
                         Settled::Expired => Some(StreamEnd::Lost(LostReason::SessionExpired)),
                         Settled::OutOfOrder { expected, received } => {
                             tracing::error!(
@@ -409,6 +411,7 @@ fn on_goodbye(goodbye: &v1::Goodbye, stream: &Stream) -> StreamEnd {
             );
             broken(message)
         }
-        goodbye::Reason::Moved | goodbye::Reason::TooSlow | goodbye::Reason::Unspecified => broken(message),
+        goodbye::Reason::Moved => StreamEnd::Moved(message.to_owned()),
+        goodbye::Reason::TooSlow | goodbye::Reason::Unspecified => broken(message),
     }
 }
