@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use quorate_proto::v1::BackupPart;
+use tonic::{Code, Status};
 
 use crate::{
     error::{Error, Result},
@@ -83,13 +84,34 @@ impl fmt::Debug for Backup {
 async fn next(parts: &mut Streaming<BackupPart>) -> Result<Option<BackupPart>> {
     let part = within_shared(async { tokio::time::timeout(SILENCE_MAX, parts.message()).await }).await;
     let silent = || interrupted(format!("no data for {SILENCE_MAX:?}"));
-    part.map_err(|_elapsed| silent())?.map_err(|status| match Failure::from(status) {
+    part.map_err(|_elapsed| silent())?.map_err(download_error)
+}
+
+fn download_error(status: Status) -> Error {
+    // This is how tonic reports a stream that ends within a message. The member's own errors have details.
+    if status.code() == Code::Internal && status.details().is_empty() {
+        return interrupted(status.message());
+    }
+    match Failure::from(status) {
         Failure::Refused(_, message) => Error::Refused { message },
         Failure::Unreachable(message) => interrupted(message),
         failure => failure.into(),
-    })
+    }
 }
 
 fn interrupted(cause: impl fmt::Display) -> Error {
     Error::Unreachable { message: format!("cannot download the backup: {cause}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncated_message_is_an_interruption_and_an_error_of_the_member_is_a_refusal() {
+        let of_member = Status::with_details(Code::Internal, "cannot read the file", Bytes::from_static(b"advice"));
+
+        assert!(matches!(download_error(Status::internal("unexpected EOF")), Error::Unreachable { .. }));
+        assert!(matches!(download_error(of_member), Error::Refused { .. }));
+    }
 }
