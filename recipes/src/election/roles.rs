@@ -161,9 +161,9 @@ impl Roles {
     /// Runs `work` if this process is the leader with this role. Call it before a request has any other effect, because a
     /// refusal makes the caller send the request again.
     ///
-    /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost. A
-    /// handover waits for it as long as the shutdown of an [`App`](crate::App) waits for any request, and at least for the
-    /// election's grace period. The leader task is asked to stop when the handover starts.
+    /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost, or if the
+    /// caller's runtime shuts down. A handover waits for it as long as the shutdown of an [`App`](crate::App) waits for any
+    /// request, and at least for the election's grace period. The leader task is asked to stop when the handover starts.
     ///
     /// # Errors
     /// Returns the error of the work, or a [`RoleError`].
@@ -213,8 +213,10 @@ impl Roles {
                 let TrackedWork { tokens, placement } = tasks.apps.track();
                 let _runtime = tasks.apps.enter(placement);
                 let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
+                let unfinished = Unfinished(Some(role.clone()));
                 let task = async move {
                     let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;
+                    unfinished.finish();
                     drop((term, counted, tokens));
                     result?.ok()
                 };
@@ -318,5 +320,23 @@ impl Drop for Entry {
         // The term is dropped after the lock is released.
         let _term = self.table.terms.lock().remove(&self.role);
         self.table.changed.notify_one();
+    }
+}
+
+/// Logs work that is dropped with its runtime, because no caller is left to receive an error.
+struct Unfinished(Option<Role>);
+
+impl Unfinished {
+    fn finish(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some(role) = self.0.take().filter(|_| !std::thread::panicking()) {
+            let role = Target::from(role);
+            tracing::warn!(%role, "work under a role was dropped with its runtime; check for incomplete work");
+        }
     }
 }

@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use quorate::{Client, LostReason};
 use quorate_recipes::{
     Election, Error, FencingToken, Leadership,
-    election::{CandidateState, LeaderEvent, LeaderStream},
+    election::{CandidateState, LeaderEvent, LeaderStream, RoleError, Roles},
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -629,4 +629,24 @@ fn candidates_run_in_a_runtime_without_timers() {
 
     ran.unwrap();
     assert_eq!(terms, 2);
+}
+
+#[tokio::test]
+async fn work_under_a_role_is_logged_if_it_is_dropped_with_its_runtime() {
+    crate::logs::capture();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mut running = run(&Election::builder(&client, PATH).role("dropped-role").build().unwrap());
+    running.leads().await;
+    let roles = Roles::of(&client);
+    roles.as_leader("dropped-role", async |_| Ok::<_, RoleError>(())).await.unwrap();
+
+    let work = roles.as_leader("dropped-role", |_| std::future::pending::<Result<(), RoleError>>());
+    let on_temporary_runtime = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        assert!(runtime.block_on(futures_util::future::poll_immediate(work)).is_none());
+    };
+    tokio::task::spawn_blocking(on_temporary_runtime).await.unwrap();
+
+    assert_eq!(crate::logs::count(&["dropped-role", "dropped with its runtime"]), 1);
 }
