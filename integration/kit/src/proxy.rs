@@ -127,7 +127,8 @@ impl Link {
         if !closed {
             // A zero linger resets both ends immediately, and discards the data in flight.
             for stream in [Some(near), far].into_iter().flatten() {
-                let _ = stream.set_zero_linger();
+                #[allow(deprecated, reason = "`set_zero_linger` needs a later Tokio than our minimum")]
+                let _ = stream.set_linger(Some(Duration::ZERO));
             }
         }
     }
