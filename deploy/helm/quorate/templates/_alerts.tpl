@@ -6,11 +6,12 @@
 name: {{ $cronJob }}
 rules:
   - alert: {{ index . 2 }}
-    # The last clause exempts a CronJob whose first run is not due yet, and the delay lets that run finish.
-    # Its age is unknown, because OpenShift drops kube_cronjob_created.
+    # Until the first success, the age counts from the CronJob's creation. OpenShift drops that metric, so the last clause
+    # exempts a CronJob whose first run is not due yet, and the delay lets that run finish.
     expr: >-
       max by (namespace, cronjob) (kube_cronjob_info{{ $selector }})
       unless on (namespace, cronjob) time() - kube_cronjob_status_last_successful_time{{ $selector }} <= {{ last . }} * 3600
+      unless on (namespace, cronjob) time() - kube_cronjob_created{{ $selector }} <= {{ last . }} * 3600
       unless on (namespace, cronjob) (kube_cronjob_next_schedule_time{{ $selector }} > time()
       unless kube_cronjob_status_last_schedule_time{{ $selector }})
     for: 15m
