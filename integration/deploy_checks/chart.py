@@ -253,16 +253,13 @@ def check_lock_ttl() -> None:
         "": "40000",
         "http.lockTtlSeconds=null": "40000",
         "http.lockTtlSeconds=15": "15000",
-        # Without a socket, observers still keep their data. Without observers, member 1 keeps the locks on its volume.
-        "tls.only=true": "40000",
-        "observers.enabled=false,openShift=true": "40000",
-        "observers.hostPath=": "10000",
-        "openShift=true": "10000",
-        "openShift=true,http.lockTtlSeconds=40": "40000",
+        # A lock outlasts a paused or restarted container even without a host path.
+        "observers.hostPath=": "40000",
+        "openShift=true": "40000",
     }.items():
         settings = find(render(f"clients[0].namespace=shop,{values}"), "ConfigMap", "quorate-client")["data"]
         assert settings["QUORATE_LOCK_TTL_MS"] == expected, values
-    say("clients get the longer default TTL only if their locks can outlast a pod")
+    say("clients get a default TTL, also with the values of 0.6.0")
 
 
 def check_lock_warnings() -> None:
@@ -271,8 +268,8 @@ def check_lock_warnings() -> None:
     for values, expected in {
         "http.lockTtlSeconds=40": [],
         "observers.enabled=false,openShift=true": [],
-        "observers.hostPath=": [loss],
-        "openShift=true,http.lockTtlSeconds=40": [loss, long_ttl],
+        "observers.hostPath=,http.lockTtlSeconds=10": [loss],
+        "openShift=true": [loss, long_ttl],
     }.items():
         printed = output(BIN / "helm", "install", "quorate", CHART, "--dry-run=client", f"--set=clients[0].namespace=shop,{values}")
         notes = printed.partition("\nNOTES:\n")[2]
@@ -352,6 +349,7 @@ def check_cron_job_alerts() -> None:
             cron_job_test(cron_job, suspended, {2: [alert]}),
             cron_job_test(cron_job, never_started, {10: [], 11: [alert]}),
             cron_job_test(cron_job, failing, {10: [], 11: [alert], hours + 50: [alert]}),
+            cron_job_test(cron_job, failing | {"created": "0"}, {hours: [], hours + 2: [alert]}),
             cron_job_test(cron_job, once, {hours + 10: [], hours + 12: [alert]}),
             cron_job_test(cron_job, hourly, {10: [], 11: [], hours + 50: []}),
             cron_job_test(cron_job, {}, {0: [], 2: ["QuorateCronJobMetricsMissing"]}),

@@ -116,10 +116,9 @@ http:
   checkNetworks: []
   # The default TTL of the HTTP locks of `clients`. Three fifths of it must cover the replacement of an observer, and a
   # dead holder blocks its lock for this long. Servers clamp it to their range of session timeouts, 4 to 40 s by default.
-  # Defaults to 40, or to 10 if the observers have no host path, because their locks are then lost with any TTL.
   # The Python and Node.js libraries read it from QUORATE_LOCK_TTL_MS, and other HTTP clients should send that variable
   # as `ttl_ms`. Restart the clients after a change.
-  lockTtlSeconds: null
+  lockTtlSeconds: 40
 
 # DNS for registered services, on port 7701 and behind the Service NAME-dns. Queries are not authenticated.
 # Configure the cluster's resolver to forward `domain` to that Service.
@@ -149,7 +148,8 @@ monitoring:
 backup:
   enabled: false
   schedule: "17 3 * * *"
-  # With `monitoring`, QuorateBackupOverdue fires if the last successful backup is older, or if the first one fails.
+  # With `monitoring`, QuorateBackupOverdue fires if the last successful backup is older, or if none has succeeded in that time.
+  # On OpenShift, the first backup must succeed within 15 minutes of its scheduled time.
   # Keep it above the schedule's longest interval.
   maxAgeHours: 26
   # An existing PersistentVolumeClaim. The chart does not own it, so backups outlive the release. Required.

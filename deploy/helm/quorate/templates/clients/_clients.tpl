@@ -28,16 +28,6 @@
 {{- end }}
 {{- end }}
 
-{{/* Non-empty if the observers have no directory from which the next pod can restore their HTTP locks. */}}
-{{- define "quorate.observersLoseData" -}}
-{{- if and (include "quorate.hasObservers" .) (not (include "quorate.hostPath" .)) }}true{{ end }}
-{{- end }}
-
-{{/* The default TTL of HTTP locks in seconds. If no lock can outlast its server's pod, a long TTL only delays the next holder. */}}
-{{- define "quorate.lockTtlSeconds" -}}
-{{ .Values.http.lockTtlSeconds | default (empty (include "quorate.observersLoseData" .) | ternary 40 10) | int }}
-{{- end }}
-
 {{/* What a server needs to verify the clients' tokens: the list of accounts, and access to the cluster's signing keys. */}}
 {{- define "quorate.accountMounts" -}}
 {{- if .Values.clients }}
