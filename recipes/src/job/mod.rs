@@ -252,7 +252,8 @@ impl JobBuilder {
     /// time is due once. An expression with `*` or a step in its second, minute or hour field follows the local clock
     /// instead, so an hourly job runs 23 or 25 times on such a day.
     ///
-    /// An expression that matches no date, such as 31 February, is accepted, and the job never runs.
+    /// An expression that matches no date, such as 31 February, is accepted, and the job never runs. The nearest
+    /// weekday is always in the same month, and `30W` skips a month whose last day is Sunday the 30th.
     ///
     /// | Example | Meaning |
     /// |---|---|

@@ -13,6 +13,9 @@ use crate::{Hold, Result, queue::OwnedHold};
 /// Dropping the guard releases the lock in the background. That works on any thread, even outside a runtime. Use
 /// [`LockGuard::release`] to wait for the release. If the guard is leaked or the client's runtime has shut down, the
 /// lock is released when the session closes or expires.
+///
+/// The client's later requests follow the release of a dropped mutex guard, unless the lock is kept after unfinished
+/// work. Its next `try_lock` therefore does not fail because of that guard.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
