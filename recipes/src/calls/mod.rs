@@ -34,6 +34,9 @@
 //! An instance that is unreachable, keeps failing or leaves calls unanswered receives no calls until it recovers. Its
 //! pending calls continue. Declare calls that are meant to be slow with [`HealthyWithin`].
 //!
+//! Five server errors in a row eject an instance for 1 s. That time doubles while the errors continue, up to 30 s. Three
+//! unanswered calls also eject it, unless it has responded to another call in between.
+//!
 //! A call is *unanswered* if it times out or exceeds that time. Unless you have set the time, a cancellation after 500 ms
 //! counts too. Once a call has exceeded both that time and 5 s, its instance is probed. If the instance is ejected as
 //! unreachable or for unanswered calls, a read or marked call is then also sent to another one.

@@ -105,9 +105,10 @@ pub struct Roles {
 /// - A request that has acquired a lock, or has worked under another role, is never refused. It fails with the
 ///   handler's error, or with 504. To use both, require the role first, and take the lock inside its work.
 /// - The record does not follow `tokio::spawn`. Call `as_leader`, `as_owner` and `Locks::run` in the handler itself,
-///   and spawn the futures that they return. A lock that a spawned task acquires does not prevent a later refusal. A
-///   `NotHeld` from such a task counts only if it is converted directly into `Problem` or `tonic::Status`, and if no
-///   spawned task of the process has started work under a role or a lock meanwhile.
+///   and spawn the futures that they return. A lock that a spawned task acquires does not prevent a later refusal.
+/// - If a spawned task gets `NotHeld`, the request may fail instead of moving to the holder. It moves only if you convert
+///   that error directly into `Problem` or `tonic::Status`, and if no spawned task of the process has started work under
+///   a role or a lock meanwhile.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoleError {
