@@ -81,6 +81,12 @@
 //! placeholders form a cycle, binding the affected values is an error. A node with a YAML or JSON document can be read
 //! as a `String`.
 //!
+//! If an ACL hides a setting that the `Config` has already read, all settings keep their last known values and are
+//! stale, until the node is readable or deleted, or the program restarts.
+//!
+//! If a map in a file has keys such as `-1` and `1`, `quorate config import` stores the first in brackets, as
+//! `codes[-1]`, so that Spring and Rust read both.
+//!
 //! # Reports
 //!
 //! Reports, errors and logs never quote a value from the environment, a file or the defaults, even through a

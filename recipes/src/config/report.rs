@@ -62,6 +62,12 @@ impl ReplicaReport {
 
 /// The keys whose stored values have no effect in a replica. It reads a key with `live`, `bind`, `get` or `text`,
 /// directly or through a placeholder.
+///
+/// Iterating over all settings does not count as reading them. `quorate config` can therefore warn of an unused key
+/// that such code reads, or that only a Spring replica reads.
+///
+/// The lists have a size limit, so `quorate config` can show `applied` for a key that is `shadowed` or `unused`. That
+/// can happen after a large edit, after one that changes nothing, and in a replica that has just started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnboundKeys {

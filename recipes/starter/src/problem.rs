@@ -61,6 +61,9 @@ const INTERRUPTED: Class =
 /// 409 and 503 mean that the failed operation had no effect. The handler's earlier operations are not undone.
 /// A caller that uses Quorate does not retry 502 and 504, or their gRPC codes.
 ///
+/// `#[error(transparent)]` hides the wrapped error's type, and so does boxing an `anyhow::Error`. The status is then
+/// 500.
+///
 /// The error of a 409 is logged at the debug level. Logs and spans also omit the fragment of a URL.
 ///
 /// Unknown paths, unsupported methods and the rejections of axum's extractors also become problems. A handler's own
