@@ -89,9 +89,11 @@ pub const ELECTION_TIMEOUT_MS: u64 = 1_200;
 
 /// Maximum number of connections per client listener. Further connections are rejected.
 pub const CLIENT_CONNECTIONS_MAX: usize = 16 * 1024;
-/// Number of overflow connections that a full client listener keeps briefly in order to send them an error.
+/// Number of overflow connections that a full client listener keeps briefly, in order to send them an error or
+/// to serve a status request.
 pub const OVERFLOW_CONNECTIONS_MAX: usize = 32;
-/// Maximum number of peer connections. Half of them are reserved for authenticated members.
+/// Maximum number of peer connections. A feed listener, if there is one, gets half of them. Half of the peer listener's
+/// share is reserved for authenticated members.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// Default number of observers that replicate directly from one sidecar.
 pub const OBSERVERS_PER_FEED: usize = 32;
@@ -114,7 +116,8 @@ pub const SESSIONS_BURST_MAX: u32 = 1_000_000;
 pub const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
 pub const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Time within which a new connection must send the HTTP/2 preface or, between members, the stream header.
+/// Time within which a new connection must send the HTTP/2 preface or, between members, the stream header. On
+/// the peer listener, a caller with a certificate can stay idle until newer connections evict it.
 pub const CONNECTION_OPENING_MAX: Duration = Duration::from_secs(10);
 
 /// TCP keepalive: idle time before the first probe, interval between probes, and number of unanswered probes before
