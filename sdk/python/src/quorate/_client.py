@@ -20,7 +20,8 @@ class Client:
     """Uses the sidecar on this host, from any thread or event loop, and also after a fork. It does not need to be closed.
 
     Its methods send no request. They return objects for `with` and `async with`. All times are in seconds, and `wait` limits
-    how long entering the statement is retried; `None` means forever.
+    how long entering the statement is retried; `None` means forever. Once a registration or a view has started, its
+    requests are retried without a limit.
 
     The arguments default to `QUORATE_HTTP` (or 127.0.0.1:7601), `QUORATE_TOKEN`, `QUORATE_TOKEN_FILE`, `QUORATE_TLS_CA`,
     `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_CLIENT_NAME`. An `https://` address enables TLS.
