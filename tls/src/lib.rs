@@ -22,6 +22,16 @@
 //! A certificate that is itself in the CA file is trusted directly, so self-signed certificates work. An X.509 version
 //! 1 certificate is accepted only from a client, and only if its issuer is in the CA file.
 //!
+//! # Key stores
+//!
+//! With the `key-stores` feature, a file can also be a JKS or PKCS#12 store, or PEM with an encrypted PKCS#8 key. The
+//! format is detected from the content, so a store's `type` in zoo.cfg has no effect. As in ZooKeeper, `passwordPath`
+//! overrides `password`, and a private key must have the password of its store.
+//!
+//! If members do not use `ssl.keyStore` with each other, `ssl.trustStore` need not contain the CA of its certificate.
+//! However, if the trust store verified the current certificate, a reload is refused unless it also verifies the new
+//! one.
+//!
 //! # Certificate revocation lists
 //!
 //! - A certificate is rejected if any CRL of its issuer lists it. To release a certificate from hold, remove the older
@@ -30,6 +40,12 @@
 //!   revoked it must be trusted too.
 //! - Certificates from a CA without a CRL are accepted, and a CRL keeps applying after its next update time.
 //! - If CRLs carry a CA's name but none has its signature, all certificates of that CA are rejected.
+//!
+//! # Expiry warnings
+//!
+//! A Quorate server warns 30 days before its certificate or one of its CAs expires, or 14 days for a certificate that
+//! it should have renewed itself. It also warns 14 days before the certificate of a connected client or observer
+//! expires, unless that certificate is valid for at most a day. That warning lasts until the client disconnects.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

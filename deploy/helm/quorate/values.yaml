@@ -34,6 +34,7 @@ members:
   # The first start needs all of them. See docs/operations/deploying.md#prevent-an-accidental-bootstrap.
   initial: 3
   # The number of pods. Defaults to `initial`. Additional pods wait for `quorate member add`.
+  # After you scale down, you can keep the volumes of the removed members, because their data is never reused.
   replicas: null
   # `required` runs at most one member per node. Use `preferred` only to try the chart on a cluster with too few nodes.
   antiAffinity: required
@@ -58,7 +59,8 @@ members:
   # What stops a rollout while a member is down. `policy` installs a ValidatingAdmissionPolicy, which needs Kubernetes
   # 1.30 and a cluster administrator. `helm` only makes `helm upgrade` fail. `none` lets the rollout stop a second member.
   rolloutGuard: policy
-  # How long the cluster's DNS caches a response. A deleted pod keeps serving for this time.
+  # How long the cluster's DNS caches a response. A deleted pod leaves the Service NAME first, and keeps serving for this
+  # time, until no DNS cache has its address.
   dnsCacheSeconds: 30
   # Also accepts the keys under "Pod settings" below.
 
