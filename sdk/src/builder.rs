@@ -69,6 +69,17 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 /// still arriving, or while the oldest request is being uploaded. A large upload adds at most the time that it takes at
 /// 2 Mbit/s, which is 4 s for 1 MiB.
 ///
+/// # Slow or stalled disks
+///
+/// A member whose disk has stalled keeps serving from memory until 8 MiB of writes wait for that disk, or the leader
+/// changes. A stalled leader that transfers its leadership therefore stops serving too. The member then disconnects its
+/// clients within half of their session timeout, or within a second after a change of leader. Clients and observers
+/// that can reach another member move there, and keep their sessions and locks.
+///
+/// On slow disks, the waiting writes of one client can exceed its share of the server's backlog, which is smaller while
+/// other clients' writes are waiting too. The server then stops reading its requests and heartbeats. The writes of
+/// other clients, and new sessions, can also time out.
+///
 /// # Slow or failing DNS
 ///
 /// A client resolves all of its endpoints in the background, when it connects and once a minute. If a lookup fails or

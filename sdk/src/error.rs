@@ -56,7 +56,8 @@ pub enum Error {
     /// While a permission is withdrawn, data and children watches and election observers yield this error, and
     /// afterwards the current state. Waiters leave their queues. Views omit an unreadable node below a readable root,
     /// unless it is a setting in use. Registrations retry changes of health, but `set_status` and `update` fail. Below
-    /// feature level 5, `release` and `deregister` fail too, and are retried in the background.
+    /// feature level 5, `release` and `deregister` fail too, and are retried in the background. From that level on, a
+    /// denied client also removes the queue entry of a caller that gave up before the server had replied.
     NoAuth {
         /// The requested path. With `explain_denials`, a newline and the server's explanation can follow.
         path: String,
@@ -243,6 +244,10 @@ impl Error {
 
     /// Returns the SDK's advice for this kind of error, if it has any. Advice that is specific to one failure is part
     /// of the variant's `message`.
+    ///
+    /// A program that calls the gRPC API directly finds the server's two parts in the metadata keys `cause` and `hint`
+    /// of a `google.rpc.ErrorInfo`, unless the message of the status exceeds 1 KiB. Advice from a nested storage or TLS
+    /// error remains part of the cause.
     pub fn hint(&self) -> Option<&str> {
         self.parts().1
     }

@@ -225,6 +225,9 @@ impl JobControl {
     /// ahead of both the local clock and the ensemble's. Replicas notice a reset within 20 s, or before version 0.6.0
     /// when they restart.
     ///
+    /// Call this on a machine with the right time. On the host of the ensemble's leader, both are the same clock, and
+    /// if that is behind, a reset repeats runs that were on time.
+    ///
     /// ```no_run
     /// # async fn example(report: quorate_recipes::job::JobControl) -> anyhow::Result<()> {
     /// if report.reset().await? {

@@ -43,8 +43,9 @@
 //! overlap if an operator evicts the first one, or if its process is paused or it blocks its thread when it loses the
 //! lock. Send the run's [fencing token](crate::fence) with every write to another system.
 //!
-//! **Changing the schedule does not cause an extra run.** A new schedule applies from the time that a replica starts
-//! with it, or receives it through [live settings](JobBuilder::live).
+//! **A new schedule does not catch up on earlier due times.** It applies from the time that a replica starts with it,
+//! or receives it through [live settings](JobBuilder::live). A daily job that is moved to a later time after it has run
+//! therefore runs again on the same day.
 //!
 //! **Any client can run, pause and resume a job** with [`JobControl`].
 //!
@@ -245,12 +246,12 @@ impl JobBuilder {
     ///   day must match either one.
     /// - `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` are accepted, and `-` disables the job.
     ///
-    /// `time_zone` is an IANA name such as `Europe/Berlin` or `UTC`, or an offset such as `GMT+8`. Names are looked up
-    /// in the system's time zone database and then in a bundled copy, so the image does not need tzdata.
+    /// `time_zone` is an IANA name such as `Europe/Berlin` or `UTC`, or an offset such as `GMT+8` or `GMT-05:30`. Names
+    /// are looked up in the system's time zone database and then in a bundled copy, so the image does not need tzdata.
     ///
     /// When the clocks go forward, a skipped time is due immediately after the change. When they go back, a repeated
-    /// time is due once. An expression with `*` or a step in its second, minute or hour field follows the local clock
-    /// instead, so an hourly job runs 23 or 25 times on such a day.
+    /// time is due only when it first occurs. An expression with `*` or a step in its second, minute or hour field
+    /// follows the local clock instead, so an hourly job runs 23 or 25 times on such a day.
     ///
     /// An expression that matches no date, such as 31 February, is accepted, and the job never runs. The nearest
     /// weekday is always in the same month, and `30W` skips a month whose last day is Sunday the 30th.

@@ -25,6 +25,8 @@
 //! An update that returns `Ok` was applied exactly once, even across lost connections. One that returns an error was not
 //! applied, unless [`Error::is_unknown_outcome`](crate::Error::is_unknown_outcome) is true. Do not delete the node while
 //! it is in use: the version of a new node starts again at zero, so an update in flight could overwrite it.
+//!
+//! During an outage, an update waits until the client's request timeout, and then fails.
 
 mod batch;
 mod counter;

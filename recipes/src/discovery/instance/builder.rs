@@ -139,7 +139,7 @@ impl InstanceBuilder {
         self
     }
 
-    /// Sets the TLS port. Callers prefer it to the plaintext port.
+    /// Sets the TLS port, which is `sslPort` in the registration. Callers prefer it to the plaintext port.
     pub fn tls_port(mut self, port: u16) -> Self {
         self.tls_port = Some(port);
         self
