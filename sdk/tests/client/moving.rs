@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{Client, SessionState};
-use quorate_proto::v1::{EventKind, goodbye::Reason};
+use quorate_proto::v1::{EventKind, Refusal, goodbye::Reason};
 use quorate_sidecar::testing::TestEnsemble;
 use tempfile::NamedTempFile;
 use tonic::Status;
@@ -240,5 +240,23 @@ async fn pending_move_continues_if_the_old_server_reports_it_first() {
     tokio::select! {
         result = client.set("/a", "x").into_future() => panic!("{result:?}"),
         (number, _) = new.write() => assert_eq!(number, 1),
+    }
+}
+
+#[tokio::test]
+#[ignore = "second tier: long"]
+async fn pending_move_does_not_delay_reconnecting_after_a_skipped_write_number() {
+    let mut peer = Peer::start().await;
+    let file = NamedTempFile::new().unwrap();
+    let (client, mut old, _pending) = renewing(&mut peer, &file, HOUR).await;
+    let reconnected = async {
+        let (_, write) = old.write().await;
+        old.refused(&write, Refusal::Gap).await;
+        peer.stream().await
+    };
+
+    tokio::select! {
+        result = client.set("/a", "x").into_future() => panic!("{result:?}"),
+        stream = reconnected => assert!(!stream.attach.keeps_stream),
     }
 }

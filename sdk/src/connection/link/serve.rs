@@ -297,9 +297,8 @@ impl Link {
                             }
                         }
                         Settled::Heartbeat(asked_at) => self.proven(stream, asked_at),
-                        Settled::Again => Some(StreamEnd::Moved(
-                            "the session moved to another stream, or a write number was skipped".into(),
-                        )),
+                        Settled::Moved => Some(StreamEnd::Moved("the session moved to another stream".into())),
+                        Settled::Again => Some(broken("a write number was skipped, or a heartbeat was refused")),
                         Settled::Expired => Some(StreamEnd::Lost(LostReason::SessionExpired)),
                         Settled::OutOfOrder { expected, received } => {
                             tracing::error!(

@@ -175,7 +175,9 @@ pub(crate) enum Settled {
     Reply(Entry, v1::Reply),
     /// The reply to a heartbeat sent at this time.
     Heartbeat(BootInstant),
-    /// The session moved or a write number was skipped, so attach again.
+    /// Another stream has the session.
+    Moved,
+    /// A write number was skipped or a heartbeat was refused, so attach again.
     Again,
     /// The session has expired.
     Expired,
@@ -501,6 +503,7 @@ impl Flight {
             return match reply.result {
                 Some(reply::Result::Refused(refused)) => match refused.reason() {
                     v1::Refusal::SessionExpired => Settled::Expired,
+                    v1::Refusal::SessionMoved => Settled::Moved,
                     _ => Settled::Again,
                 },
                 _ => Settled::Heartbeat(asked_at),
@@ -509,7 +512,8 @@ impl Flight {
         if let Some(reply::Result::Refused(refused)) = &reply.result {
             // These errors concern the stream. The request stays queued and is resent on the next one.
             match refused.reason() {
-                v1::Refusal::SessionMoved | v1::Refusal::Gap => return Settled::Again,
+                v1::Refusal::SessionMoved => return Settled::Moved,
+                v1::Refusal::Gap => return Settled::Again,
                 v1::Refusal::SessionExpired => return Settled::Expired,
                 _ => {}
             }
