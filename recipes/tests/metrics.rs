@@ -165,3 +165,17 @@ async fn counters_of_alerts_exist_before_their_first_event() {
         () = eventually("the job's counter", is_declared) => {}
     }
 }
+
+/// A service can have a root for each tenant, and a recorder limits the number of series.
+#[tokio::test]
+async fn unnamed_locks_use_one_series_for_successful_work() {
+    let ensemble = TestEnsemble::start(1).await.unwrap();
+    let recorder = quorate::metrics::PrometheusRecorder::default();
+    let client = Client::builder(ensemble.endpoints()).recorder(recorder.clone()).connect().await.unwrap();
+
+    let locks = Locks::new(&client, "/tenants/1").unwrap();
+    soon("the work", locks.run("a", |_| async { anyhow::Ok(()) })).await.unwrap();
+
+    let metrics = recorder.render();
+    assert_eq!(metrics.lines().filter(|line| line.starts_with("quorate_task_runs_total{")).count(), 1, "{metrics}");
+}

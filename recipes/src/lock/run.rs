@@ -97,6 +97,9 @@ impl Locks {
     }
 
     /// Sets the name of these locks in metrics, spans and reports. The default is the root path.
+    ///
+    /// A name also starts the five counters of interrupted work at zero, so that an alert sees their first event. Use
+    /// few names, because recorders limit the number of series.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.supervisor = Supervisor::new(&self.client, TaskKind::Lock, &name.into());
@@ -298,8 +301,6 @@ impl Locks {
         let release = wait.is_zero().then(Deletions::default);
         let client =
             release.as_ref().map_or_else(|| self.client.clone(), |release| track_deletions(&self.client, release));
-        // Not at creation, because a name may replace the root in the labels.
-        self.supervisor.declare_counters();
         Admission {
             mutexes: keys.0.iter().map(|key| self.mutex_with(&client, key)).collect(),
             client,

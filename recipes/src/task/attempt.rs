@@ -98,9 +98,6 @@ impl Ended {
 impl Supervisor {
     /// Starts the counters of interrupted runs at zero.
     pub(crate) fn declare_counters(&self) {
-        if self.has_counters.swap(true, Ordering::Relaxed) {
-            return;
-        }
         let [kind, name] = self.labels();
         for outcome in ["stopped", "panicked", "timed_out", "lost", "aborted"] {
             self.client.metrics().declare_counter("quorate.task.runs", &[kind, name, ("outcome", outcome)]);

@@ -9,7 +9,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock, Weak, atomic::AtomicBool},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -75,7 +75,6 @@ pub(crate) struct Supervisor {
     pub(super) name: String,
     pub(super) tasks: Arc<Tasks>,
     pub(super) failure_log: LogThrottle,
-    pub(super) has_counters: AtomicBool,
     health: Mutex<Health>,
 }
 
@@ -90,15 +89,7 @@ impl Supervisor {
             let tasks = tasks.clone();
             // Thousands of partitions or requests can fail together.
             let failure_log = LogThrottle::new(20, Duration::from_secs(10));
-            let supervisor = Arc::new(Self {
-                client,
-                kind,
-                name,
-                tasks,
-                failure_log,
-                has_counters: false.into(),
-                health: Mutex::default(),
-            });
+            let supervisor = Arc::new(Self { client, kind, name, tasks, failure_log, health: Mutex::default() });
             *entry = Arc::downgrade(&supervisor);
             supervisor
         })
