@@ -135,6 +135,9 @@ fn branches_on_error_text_are_found() {
         r#"if format!("{error:?}").contains("Timeout") {"#,
         r#"matches!(status.message(), "closed" | "reset")"#,
         "if status.message() != CLOSED {",
+        r#"if status.to_string().contains("EOF") {"#,
+        "source.to_string().ends_with(CLOSED)",
+        "message.contains(\n    \"closed\",\n)",
         "match e.to_string().as_str() {",
         "match reason {\n    \"closed\" => retry(),",
         "self.last_error\n    .to_string()\n    .ends_with(CLOSED)",
@@ -262,7 +265,8 @@ impl<'a> Function<'a> {
         }
     }
 
-    /// An error's `code()` is a stable identifier, even if it is a string.
+    /// An error's `code()` is a stable identifier, even if it is a string. The names `source` and `status` have other
+    /// meanings too, so they count only with `to_string`.
     fn has_error(&self, expression: &[&str]) -> bool {
         let is_error = |name: &str| names_error(name) || self.texts.contains(name);
         let placeholders = expression
@@ -270,11 +274,12 @@ impl<'a> Function<'a> {
             .flat_map(|token| token.split('{').skip(1))
             .filter_map(|rest| rest.split([':', '}']).next());
         let names = expression.iter().copied().filter(|token| !is_literal(token));
-        !expression.ends_with(&["code", "(", ")"]) && names.chain(placeholders).any(is_error)
+        let is_displayed = expression.windows(3).any(|call| matches!(call, ["source" | "status", ".", "to_string"]));
+        is_displayed || (!expression.ends_with(&["code", "(", ")"]) && names.chain(placeholders).any(is_error))
     }
 }
 
-/// The lines outside test modules. A method chain is one line, as is a `match` with a first arm that is a string.
+/// The lines outside test modules. A method chain is one line, as is a `match` or a call that starts with a string.
 fn logical_lines<'a>(mut lines: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut joined: Vec<String> = Vec::new();
     while let Some(line) = lines.next() {
@@ -284,7 +289,7 @@ fn logical_lines<'a>(mut lines: impl Iterator<Item = &'a str>) -> Vec<String> {
         }
         let line = line.trim();
         match joined.last_mut() {
-            Some(last) if line.starts_with('.') || (line.starts_with('"') && last.ends_with('{')) => {
+            Some(last) if line.starts_with('.') || (line.starts_with('"') && last.ends_with(['{', '('])) => {
                 last.push_str(line)
             }
             _ => joined.push(line.to_owned()),
