@@ -91,8 +91,8 @@ tls:
   # a shared cert-manager certificate, which limits them to 100 per member.
   source: authority
   # With `authority`, Jobs create the Secrets that are missing, and renew those that they have created.
-  # They run every month and at each `helm upgrade`. With `monitoring`, QuorateCertificateRenewalOverdue fires if the
-  # first monthly run fails, or if none has succeeded for 32 days.
+  # They run every month and at each `helm upgrade`. With `monitoring`, QuorateCertificateRenewalOverdue fires if no
+  # monthly run has succeeded for 32 days. On OpenShift, it also fires if the first run fails.
   createSecrets: true
   # Allows creating NAME-authority although members' volumes exist. Every client then needs the new CA.
   # Otherwise, the Job fails if that Secret is lost. Restore the Secret, or set this for one upgrade.
