@@ -26,6 +26,14 @@ const THRESHOLD: RangeInclusive<u32> = 1..=100;
 const NAME_BYTES_MAX: usize = 2_048;
 
 /// One element of `checks`. Exactly one of `http`, `tcp`, `grpc` and `ttl_ms` must be set.
+///
+/// Probes use no proxy and send no client certificate. Whether a host name is an allowed target is checked at each
+/// probe. A probe that the sidecar cannot start does not count. From its third outage within ten minutes, an instance
+/// must pass for 30 s without a failure before it is up again.
+///
+/// After a restart of the sidecar, an instance that is still listed and whose TTL is at most 10 s overdue gets that
+/// TTL, up to 30 s, to renew. Otherwise, it is down until it renews, as it is after a restore of an old data
+/// directory. If the sidecar restarts without a quorum, renewals count, but probes wait for the quorum.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(test, derive(JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "a check such as { tcp = true }")]
@@ -59,7 +67,12 @@ pub(crate) struct CheckDefinition {
     pub(crate) rise: Option<u32>,
     /// Removes the instance when the check has been failing for this long; 0 means never. By default 10 minutes with
     /// `ttl_ms`. Without this field, an instance that a remote caller has registered at its own address is also removed
-    /// when no check has reached it for 10 minutes.
+    /// when no check has reached it for 10 minutes. A restart of the sidecar does not reset these times, unless
+    /// `--deregister-on-stop` is set, but a removal then needs one more failed probe or missed renewal.
+    ///
+    /// Unless this is 0, an instance that the sidecar has seen unreachable is also removed when another program at its
+    /// address registers a new instance with that address and port, at most a minute after the port began to respond
+    /// again. That program must have another identity, or else be remote while the old instance had passed a check.
     pub(crate) remove_after_ms: Option<u64>,
     /// Only a file may set this.
     #[cfg_attr(test, schemars(skip))]

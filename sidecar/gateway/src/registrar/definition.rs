@@ -38,7 +38,8 @@ pub(crate) struct Definition {
     /// By default `<address>-<port>`.
     pub(crate) id: Option<String>,
     /// A host name or IP address. By default the caller's or, for a loopback caller, the address that this host
-    /// advertises.
+    /// advertises. A repeated registration of the same service and port keeps that address of the host while its
+    /// interface is up, unless it is a container bridge such as `docker0`.
     pub(crate) address: Option<String>,
     pub(crate) port: u16,
     /// Whether the port uses TLS.
@@ -56,6 +57,16 @@ pub(crate) struct Definition {
     pub(crate) checks: Vec<CheckDefinition>,
     /// A random id of the calling process, if several share the instance. Repeat the request every third of
     /// `worker_ttl_ms`. The id cannot be used again after it has deregistered.
+    ///
+    /// A repeat keeps a status override, and reports for the TTL checks, which fail while any worker sends
+    /// `"passing": false`. For a check with an `id`, it reports only if the check has `passing`. The newest definition
+    /// of a remaining worker applies, and a registration without `worker` has effect only until the next repeat.
+    ///
+    /// A killed worker counts for `worker_ttl_ms`, which can delay the removal of the instance. So can a restart of the
+    /// sidecar, which does not store workers, and a second restart in that time leaves the instance to its checks.
+    ///
+    /// After its port was unreachable, the instance returns only after a repeat. Another program that takes the port
+    /// between two probes can go unnoticed, unless the instance has a TTL check.
     #[serde(skip_serializing)]
     pub(crate) worker: Option<String>,
     /// Set for a definition in Consul's format. Unless it is empty, it is the value of [`CONSUL_KEY`].

@@ -143,7 +143,7 @@ pub(crate) mod contract {
             .with(
                 "description",
                 "Succeeds if the instance does not exist. The response is 409 unless it was registered through this \
-                 sidecar's API.",
+                 sidecar's API. The caller that registered it can deregister it even after it has lost its permission.",
             )
             .errors(&[409])
             .returns::<Map<String, Value>>("The instance is not registered.");
