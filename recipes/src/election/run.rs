@@ -76,7 +76,7 @@ impl Election {
         supervisor.run_loop(self.shared.stop_policy.on_overrun, self.run_terms(&supervisor, None, shutdown, lead)).await
     }
 
-    /// Like [`Election::try_run`], but ignores the output of the task.
+    /// Like [`Election::try_run`], but ignores the output of the task. It logs a warning if that is a `Result`.
     ///
     /// # Errors
     ///

@@ -277,7 +277,7 @@ impl Partitions {
         supervisor.run_loop(self.on_overrun, self.run_share(&supervisor, shutdown, work)).await
     }
 
-    /// Like [`Partitions::try_run`], but ignores the output of the task.
+    /// Like [`Partitions::try_run`], but ignores the output of the task. It logs a warning if that is a `Result`.
     ///
     /// # Errors
     ///

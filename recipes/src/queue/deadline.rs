@@ -1,7 +1,7 @@
 //! Ends a wait at its deadline, and decides whether the lock was busy or the ensemble unavailable.
 //!
 //! A lock is busy only if the ensemble has reported that. A wait that is shorter than a round trip therefore continues until the
-//! first reply.
+//! first reply. The exception is a nonzero `timeout`, which expires on time and then counts as an outage.
 //!
 //! The ensemble grants a request whether or not its future is polled. A timer on the client's thread therefore withdraws
 //! a request that has outlasted its deadline, so that it cannot block other contenders.

@@ -205,6 +205,9 @@ macro_rules! wait_options_methods {
         /// [`try_for`](Self::try_for). By default, there is no timeout. If the cause is the
         /// [wait for old leases](quorate::SessionView::is_in_lease_wait), a warning in the log says so.
         ///
+        /// A timeout that passes before the ensemble's first reply counts as an outage, even if the lock is held. The
+        /// starter's `Problem` then responds with 503 instead of 409.
+        ///
         /// With a zero timeout, the request succeeds only if it does not have to wait, like
         /// [`Mutex::try_lock`](crate::Mutex::try_lock). That check still needs the ensemble, so during an outage it fails
         /// with [`Error::Client`](crate::Error::Client) after 3 s, or after 7 s if the client is connected.

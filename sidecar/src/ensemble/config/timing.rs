@@ -1,4 +1,7 @@
 //! The time limits of members and observers, by kind (`docs/decisions/0045-timeouts.md`).
+//!
+//! The intervals of heartbeats, retries and campaigns are the same for election timeouts from 600 ms to 1.2 s. Outside
+//! that range, they are proportional to the election timeout.
 
 use std::time::Duration;
 
