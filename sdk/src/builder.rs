@@ -74,7 +74,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 /// A member whose disk has stalled keeps serving from memory until 8 MiB of writes wait for that disk, or the leader
 /// changes. A stalled leader that transfers its leadership therefore stops serving too. The member then disconnects its
 /// clients within half of their session timeout, or within a second after a change of leader. Clients and observers
-/// that can reach another member move there, and keep their sessions and locks.
+/// that can reach another member move there, and keep their sessions and locks. With a memory limit below 512 MiB,
+/// a member stops serving before 8 MiB of writes are waiting.
 ///
 /// On slow disks, the waiting writes of one client can exceed its share of the server's backlog, which is smaller while
 /// other clients' writes are waiting too. The server then stops reading its requests and heartbeats. The writes of
@@ -245,6 +246,8 @@ impl ClientBuilder {
     /// | hangs, is cut off from the quorum, or is stalled | switches within 2.5 s. When connecting, it waits for the sidecar for a tenth of the timeout, at most 1 s. |
     /// | recovers | switches back. It probes every 1 to 1.5 s, and `client.states()` reports a short suspension with the reason `Returning`. |
     /// | reports that it is ready but rejects the session | stays on the fallback and doubles the delay before each further attempt, up to 60 to 90 s. |
+    ///
+    /// When it switches back, the client keeps its fallback connection until the sidecar has resumed the session.
     ///
     /// A plaintext route does not use the certificate of the client. A token identifies the client in the same way on
     /// both routes.
@@ -528,7 +531,7 @@ impl ClientBuilder {
 
     /// Like [`ClientBuilder::token`], but reads the token from a file for each connection, so it can be rotated without
     /// a restart. Within five seconds of a change, the session moves to a connection with the new token, if its server
-    /// accepts that.
+    /// accepts that. It stays on that server, and keeps its locks and its crash detection.
     pub fn token_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.authorization = Some(Authorization::TokenFile(Arc::new(file.into())));
         self

@@ -6,7 +6,8 @@
 //! Callers use the copies, and Rust views and `GET instances` report them as stale. A Rust view that was already
 //! running keeps its own instances instead, until one grace period after the wait. During the wait, an HTTP or DNS
 //! query for a service without instances gets 503 or `SERVFAIL` rather than an empty response. A stopped instance stays
-//! in views for one grace period after its copy is deleted.
+//! in views for one grace period after its copy is deleted. Neither `quorate service disable` nor a deregistration
+//! applies to a copy, so an operator removes one with `quorate rm`.
 
 use serde::{Deserialize, de::IgnoredAny};
 

@@ -57,6 +57,7 @@
 //!
 //! Losing the ensemble after the first registration does not affect readiness. Otherwise, an outage of the ensemble would
 //! take all services down. For the same reason, [`Health::liveness`] does not depend on the ensemble.
+//! During an outage, readiness still follows the checks, and a changed status is published when the ensemble is back.
 //!
 //! # Shutdown
 //!

@@ -10,6 +10,9 @@
 //! makes that safe. Any other call is processed at most once. The manual lists the failures that cause a retry or an ejection, in
 //! `docs/guides/calling-services.md`.
 //!
+//! A retry can repeat the work of a `PUT` or `DELETE`. A handler that fails with 500 or 503 may have done part of it, and
+//! one whose connection was lost may still be running.
+//!
 //! Retrying a call that has reached an instance needs another responsive instance that has not just returned two errors in
 //! a row. After a 502 or 504, one error disqualifies an instance. It qualifies again 5 s after its last error, or after a
 //! longer `Retry-After`. If no instance qualifies, the caller receives the last error or response.
@@ -39,7 +42,8 @@
 //!
 //! A call is *unanswered* if it times out or exceeds that time. Unless you have set the time, a cancellation after 500 ms
 //! counts too. Once a call has exceeded both that time and 5 s, its instance is probed. If the instance is ejected as
-//! unreachable or for unanswered calls, a read or marked call is then also sent to another one.
+//! unreachable or for unanswered calls, a read or marked call is then also sent to another one. A probe times out after
+//! 2 s, and the probes of an unreachable instance are at most 4 s apart.
 //!
 //! Only a real call can show that an instance no longer hangs. Every 2 s, one read or marked call is therefore a *trial*,
 //! and also goes to a healthy instance 100 ms later. Without such calls, another call is the trial every 30 s, and can fail.

@@ -175,6 +175,9 @@ impl ConfigBuilder {
     ///
     /// A value that consists of one unresolved placeholder cannot be bound, so that a forgotten `${API_KEY}` does not
     /// become the key. Inside a longer value, an unresolved placeholder is kept as written, and logged.
+    ///
+    /// Disable placeholders if your values are templates with their own `${...}` syntax, or if the clients that can write
+    /// your settings must not be able to copy this process's environment variables into them.
     pub fn resolve_placeholders(mut self, resolve: bool) -> Self {
         self.resolve_placeholders = resolve;
         self

@@ -47,7 +47,8 @@
 //!
 //! **Keys with dots.** A map of strings or numbers takes the whole rest of a key: if `level.org.acme` is set, the map
 //! `level` contains `org.acme`. If the values of a map are structs or maps, put its keys in brackets:
-//! `pools[eu.west].max-size`.
+//! `pools[eu.west].max-size`. Keys that differ only in case, `-` or `_` are one setting, so brackets are also needed
+//! to keep both in a map, as in `[Key]` and `[key]`.
 //!
 //! **Values** are converted as in Spring Boot. A `Duration` is `10s` or `PT10S`, a 64-bit integer can be a size such as
 //! `10MB`, and a list is `a,b`, `hosts[0]` or the child node `hosts/0`. An empty value counts as unset, except for

@@ -117,8 +117,9 @@ impl JobControl {
     /// started. If the requesting process is killed, the request remains until its session expires.
     ///
     /// # Errors
-    /// Returns [`ControlError::NotStarted`] or [`ControlError::NotFound`] if `deadline` completes first. After any
-    /// other error, the run may have started.
+    /// Returns [`ControlError::NotStarted`] or [`ControlError::NotFound`] if `deadline` completes first. Directly
+    /// after a restore or recovery, it fails with `Error::LeaseWait` and requests no run. After any other error, the
+    /// run may have started.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the request in the background. A run that has started continues.

@@ -241,7 +241,7 @@ impl JobBuilder {
     ///
     /// - **Six fields** (second, minute, hour, day of the month, month, day of the week) have the same meaning as in
     ///   Spring's `@Scheduled`, including `?`, `0/5`, `L`, `L-3`, `LW`, `15W`, `FRIL` and `FRI#2`. A day must match
-    ///   both day fields.
+    ///   both day fields, and `*/2` in the day-of-week field counts from Monday instead of Sunday.
     /// - **Five fields** (without the second) have the same meaning as in crontab. If both day fields are restricted, a
     ///   day must match either one.
     /// - `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly` are accepted, and `-` disables the job.

@@ -11,7 +11,8 @@ use crate::task::Supervisor;
 
 /// The minimum time between two warnings about the same run.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Limits the time that counting takes after a long downtime.
+/// Limits the time that counting takes after a long downtime. Further missed due times are not counted in
+/// `quorate.job.skipped` or in the log.
 const MISSED_MAX: usize = 100;
 
 impl Job {

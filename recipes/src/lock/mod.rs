@@ -172,7 +172,8 @@ impl Mutex {
 
     /// Acquires the lock if it has no holder and no waiters, and returns `None` otherwise.
     ///
-    /// To poll a lock, reuse the `Mutex`. After a failed attempt, it writes nothing until the lock is free.
+    /// To poll a lock, reuse the `Mutex`. After a failed attempt, it writes nothing until the lock is free. Below
+    /// feature level 7, the first attempt can briefly join the queue of a lock that is held.
     ///
     /// # Errors
     ///

@@ -45,6 +45,7 @@
 //! | The task returns | The replica releases the partition, and acquires it again after a backoff of up to 5 s. |
 //! | The task returns an error or panics | The same, and the failure is logged and counted. After three in a row, the partition moves. |
 //! | The replica crashes | Its partitions move when its session expires. |
+//! | The replica is in a crash loop | It stalls only its own share. |
 //! | The replica loses its session | Its tasks are aborted before a timeout lets another replica start. It rejoins the group when it reconnects. |
 //! | The ensemble loses its quorum | All tasks are aborted within the session timeout, and restart when the quorum returns. |
 //! | The disks are nearly full | Running tasks continue. Partitions move or start only after space has been freed. |

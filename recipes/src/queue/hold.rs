@@ -324,7 +324,8 @@ impl Hold {
 
     /// Waits until another client asks the holder to release, which Curator calls revocation.
     ///
-    /// The holder may ignore the request. A request made while this contender was still waiting also counts.
+    /// The holder may ignore the request. A request made while this contender was still waiting also counts. It is
+    /// reported shortly after the grant, because the holder takes up to 10 ms to start checking its node.
     ///
     /// # Cancel safety
     ///

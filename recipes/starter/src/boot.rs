@@ -140,13 +140,15 @@ impl Boot {
     /// Other URLs work as in reqwest, including those of a service that is missing from this list, and only they
     /// use the proxy of the environment. Requests time out after 10 s by default, which excludes
     /// the wait for the holder of a role. The body of a response from a declared service may take longer, unless it pauses
-    /// for 10 s, so send heartbeats more often than axum's default of 15 s. A timeout that you set covers the body too.
+    /// for 10 s, so send heartbeats more often than axum's default of 15 s. A timeout that you set covers the body too,
+    /// and so does the default for other hosts.
     ///
     /// [`CalledService`](crate::CalledService) shows how to add middleware. For a declared service, a middleware can shorten
     /// the default timeout, but cannot read or extend it, and is dropped when it passes. To avoid that, set a timeout in
     /// the settings or on the request, for example with `ClientBuilder::with_init`.
     ///
-    /// HTTPS needs the `https` feature, or a TLS feature of your own dependency on reqwest. The files of
+    /// HTTPS needs the `https` feature, or a TLS feature of your own dependency on reqwest, which has one by default.
+    /// Otherwise, the call fails with an error that names the feature. The files of
     /// `quorate.calls.tls` are checked every 5 s. If they are invalid, the service logs an error and keeps the previous ones.
     /// An expired certificate does not affect readiness. On macOS and Windows, the system verifies each server that `ca`
     /// does not. The same applies to forwarded requests.

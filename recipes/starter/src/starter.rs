@@ -274,6 +274,8 @@ impl Starter {
     /// Spans and events at `info` and above are exported, regardless of the log level. At exit, the service waits up to
     /// 5 s for the collector. A service that exports no traces still passes its caller's context on.
     ///
+    /// The logs of `openraft`, which an embedded member uses, are off unless `logging.level` or `RUST_LOG` names it.
+    ///
     /// | Variable | Values |
     /// |---|---|
     /// | `OTEL_TRACES_EXPORTER`, `OTEL_METRICS_EXPORTER` | `otlp` or `none`. The default is `otlp` only if an endpoint is set |
@@ -298,7 +300,8 @@ impl Starter {
     }
 
     /// Calls [`Starter::run`] on the current Tokio runtime, or else on a new one. If that fails, prints the error with its causes and returns exit
-    /// code 1. On a new runtime, it does not wait for threads that are still blocked after the shutdown.
+    /// code 1. On a new runtime, it does not wait for threads that are still blocked after the shutdown. With JSON
+    /// logs, it logs `service failed` instead of printing the error, and the field `error` has the cause.
     ///
     /// If the start fails while the process hosts a member of a production ensemble, it does not return. It keeps the
     /// member running, and later retries by running the program again in the same process.

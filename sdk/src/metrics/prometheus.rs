@@ -28,6 +28,9 @@ const OVERFLOW_LABELS: &str = r#"otel_metric_overflow="true""#;
 /// Names are the same as with OpenTelemetry's Prometheus exporter: dots become underscores, counters get the suffix
 /// `_total`, and histograms get `_seconds`. A metric keeps up to 2,000 label sets. Further ones are combined in one
 /// series with the label `otel_metric_overflow="true"`.
+///
+/// A counter that does not start at zero first appears with the value 1, which Prometheus's `increase` does not count.
+/// To alert on that first event too, append `or (X unless X offset 10m)` to the condition, where `X` is the counter.
 #[derive(Clone, Default)]
 pub struct PrometheusRecorder {
     families: Arc<Mutex<BTreeMap<(&'static str, Kind), Family>>>,

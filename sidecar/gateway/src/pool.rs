@@ -2,6 +2,8 @@
 //!
 //! A session is closed only if no [`Pooled`] handle of its client exists. Otherwise it is abandoned at shutdown and
 //! expires by its timeout, so that leases and registrations that depend on it last as long as was promised.
+//!
+//! A full pool closes the client that has been idle for the longest time.
 
 use std::{
     collections::HashMap,

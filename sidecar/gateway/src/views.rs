@@ -210,7 +210,7 @@ struct Account {
 }
 
 impl Account {
-    /// Changes the size of the view, and drops idle views to make space.
+    /// Changes the size of the view, and drops idle views to make space: finished ones first, then the longest idle.
     fn resize(&self, change: impl FnOnce(usize) -> usize) -> Result<(), ApiError> {
         let slots = self.slots.upgrade().ok_or(quorate::Error::Closed)?;
         let mut slots = slots.lock();

@@ -1,4 +1,9 @@
 //! The problems of the members and observers themselves.
+//!
+//! The checks cover the quorum, readiness, replica divergence and lag, mixed versions, pending membership changes, the
+//! tree's memory, free disk space, slow log syncs and clock skew. For a member that the caller cannot reach, the
+//! reports of its peers show only whether it is down, not ready, behind or on another version, or has a full or stalled
+//! disk.
 
 use std::{
     collections::BTreeMap,

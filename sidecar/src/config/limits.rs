@@ -127,6 +127,7 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_PROBES: u32 = 3;
 
 /// Maximum size, header count and read time of a request head on the admin listener, which reads no request bodies.
+/// A larger head gets status 431, and a late one closes the connection.
 pub const ADMIN_HEAD_BYTES_MAX: usize = 16 * 1024;
 pub const ADMIN_HEADERS_MAX: usize = 64;
 pub const ADMIN_HEAD_READ_MAX: Duration = Duration::from_secs(5);

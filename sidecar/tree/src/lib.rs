@@ -99,4 +99,5 @@ pub const OBSERVER_LEVEL: u32 = 4;
 const HISTORY_LEVEL: u32 = 6;
 
 /// The maximum number of observer proposal streams. An observer whose stream was closed opens another when it writes.
+/// That write takes twice as long.
 pub const OBSERVER_LANES_MAX: usize = 16_384;

@@ -92,12 +92,16 @@ impl Edit {
     ///
     /// The edit fails with [`ConfigError::Collision`] if the stored spelling, or that of an earlier call, has another
     /// meaning, as `codes.-1` has for `codes.1`.
+    ///
+    /// A key is invalid if it has a slash, an empty part, surrounding spaces, a control character or an emoji, because
+    /// it could not be a node name, or readers would not find it.
     pub fn set(mut self, key: impl Into<String>, value: impl ToString) -> Self {
         self.own.spellings.insert(&mut self.own.changes, key.into(), Some(value.to_string()), true);
         self
     }
 
     /// Removes a key or, if it has no value of its own, the list with that name. Does nothing if neither is set.
+    /// A key that an ACL hides from the client counts as not set, and is not removed.
     pub fn remove(mut self, key: impl Into<String>) -> Self {
         self.own.spellings.insert(&mut self.own.changes, key.into(), None, true);
         self
@@ -172,7 +176,14 @@ impl Edit {
     }
 
     /// Returns the reasons why changes may not have their intended effect, such as a removed key that is not set, or a
-    /// value that an active profile overrides. They do not prevent a commit.
+    /// value that an active profile overrides. They do not prevent a commit. These cases also cause a warning:
+    ///
+    /// - A list has a gap, so binding it may fail, or it also has a single value, which hides its elements.
+    /// - A list has both `hosts[0]` and `hosts.0`, of which only the first is read.
+    /// - The profile is `default`. Without an active profile, only applications with `spring.config.import` or
+    ///   `Precedence::ConfigImport` read it.
+    /// - The key is below `spring.profiles` or `spring.config.import`. In a context, these keys do not change which
+    ///   contexts or files are read, so set them in the application.
     ///
     /// # Errors
     /// Returns an error if a profile is not active, or if keys collide.

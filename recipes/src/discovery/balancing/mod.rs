@@ -235,7 +235,7 @@ impl Pick {
     }
 
     /// Reports that the instance was unreachable or failed the request. Two failures within 30 s eject it until those
-    /// 30 s have passed.
+    /// 30 s have passed, unless no instance would remain.
     pub fn failure(self) {
         self.endpoint.stats.failed(Instant::now());
     }

@@ -2,6 +2,9 @@
 //!
 //! The pages in `static/` are plain ES modules that use the public HTTP API with the visitor's credential. They make no
 //! judgments of their own: problems come from `quorate_reports`, which the command line also uses.
+//!
+//! A page is updated within about two seconds. The server caches the lists of locks, jobs and sessions, so a large one
+//! can be up to ten seconds further behind.
 
 use axum::{
     Router,

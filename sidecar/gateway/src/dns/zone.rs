@@ -29,6 +29,7 @@ pub(super) struct Zone {
     /// The address of the listeners, which may be a wildcard.
     address: IpAddr,
     resolver: Resolver,
+    /// Denied queries are logged at most once a minute.
     denial_log: LogThrottle,
 }
 

@@ -36,6 +36,8 @@ use crate::{ApiError, Gateway, Pooled, Principal, Purpose, Settings, limits::Lim
 
 /// For this long, a delayed duplicate of `acquire` cannot acquire the lock again.
 const REMEMBER: Duration = Duration::from_secs(60);
+/// The limit on the remembered ids of released and lost locks, as a multiple of the limit on holders and waiters.
+/// Beyond it, the oldest id is forgotten early.
 const REMEMBERED_PER_HOLD: usize = 4;
 /// How long a shutdown waits for holders that are shutting down too. The others keep their locks through the restart.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);

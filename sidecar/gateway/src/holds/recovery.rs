@@ -3,6 +3,9 @@
 //! The previous process promised nothing beyond its session's lease, and cannot renew that once the session is attached
 //! here. One TTL from then on therefore covers all of its promises.
 //!
+//! The ensemble keeps a session for one TTL after its last heartbeat. The sidecar sends ten heartbeats per TTL, so by
+//! default a session can be resumed for at least 9 s after the previous process has stopped.
+//!
 //! Tasks: one per caller, until its holds are in the table.
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};

@@ -3,6 +3,8 @@
 //! Each instance is an ordinary ephemeral node in a session with the identity of its caller, so the tree decides what the
 //! caller may register. One task per instance serializes its requests, and a record in the data directory lets a
 //! restarted sidecar replace the node before the old session expires.
+//!
+//! The sidecar runs the checks itself, and their results cause a write to the ensemble only when the status changes.
 
 mod change;
 mod definition;

@@ -7,6 +7,9 @@
 //! - The port began to respond again at most a minute ago.
 //! - The program has another identity, or it is a remote caller and the old instance had passed a check.
 //!
+//! Otherwise, the dead instance is up for as long as the new program passes its probes. That happens if the new program
+//! does not register, or if the address is reused between two probes or while the sidecar is down.
+//!
 //! A restart of the sidecar does not reset the time until a dead instance is removed, unless `--deregister-on-stop` is
 //! set. After a restart, a removal still needs one more failed probe, or one TTL, up to 30 s, without a renewal.
 

@@ -125,7 +125,8 @@ impl Timing {
         self.pace / 5
     }
 
-    /// Operators are warned about round trips that keep taking this long.
+    /// Operators are warned about round trips that keep taking this long, for three handshakes in a row. It is an
+    /// eighth of the election timeout, and at least 150 ms.
     pub(crate) fn slow_round_trip(self) -> Duration {
         self.lease().max(PACE) / 4
     }

@@ -1,5 +1,7 @@
 //! The listener of the observer port: authorizes each observer, offers it a slot, and starts its two streams.
 //!
+//! A connection counts as authenticated only once its observer has a slot. Until then, newer connections can evict it.
+//!
 //! Tasks: the listener, and one per connection.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};

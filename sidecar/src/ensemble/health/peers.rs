@@ -31,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a failed poll is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A peer counts as down after this many consecutive failed polls.
+/// A peer counts as down after this many consecutive failed polls, or once a handshake has had no response for 1.5
+/// election timeouts.
 const UNANSWERED_MAX: u32 = 3;
 
 /// An unreachable peer is logged only after this long, which is more than a restart takes.

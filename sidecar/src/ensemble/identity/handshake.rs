@@ -2,6 +2,8 @@
 //!
 //! Any host can send a request, so only a response from a listed address can change what this member believes about the
 //! ensemble.
+//!
+//! A removed member no longer receives the log, so it learns of its removal from a handshake with a serving leader.
 
 use std::sync::atomic::Ordering;
 

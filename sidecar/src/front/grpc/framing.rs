@@ -29,7 +29,8 @@ const SMALL_MESSAGE_BYTES: usize = 32 << 10;
 /// What the transport buffers for a stream that is not being read.
 const WINDOW_BYTES: usize = limits::STREAM_WINDOW_BYTES as usize;
 
-/// The memory for large incoming messages, which all streams share.
+/// The memory for large incoming messages, which all streams share. Each message counts as its length plus
+/// `WINDOW_BYTES`.
 #[derive(Clone, Debug)]
 pub(super) struct ReceiveBudget {
     bytes_max: usize,

@@ -3,6 +3,9 @@
 //! ZooKeeper derives a session's password from its id. Here it is random, so that knowing an id is not enough to take
 //! over a session. When a session moves, its old connection is closed immediately rather than at its next write,
 //! because reads on it could be stale.
+//!
+//! In ZooKeeper, a connection with a wrong password disconnects the session's owner. Here the password is checked
+//! first, so that a failed attempt does not affect the owner.
 
 use std::time::Duration;
 

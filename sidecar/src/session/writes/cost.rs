@@ -7,7 +7,7 @@ use crate::fair_queue::BYTES_PER_COST;
 /// The weight of each operation of a multi, which takes much longer to apply than to copy.
 const OPERATION_BYTES: usize = BYTES_PER_COST / 4;
 
-/// The cost of `op`, where a small write costs 1.
+/// The cost of `op`, where a small write costs 1. Each write therefore counts as at least 2 KiB of the backlog.
 pub(crate) fn cost(op: &Op) -> usize {
     1 + bytes(op) / BYTES_PER_COST
 }

@@ -1,4 +1,7 @@
 //! `quorate config export`: prints stored settings as a properties file.
+//!
+//! A properties file cannot express a few keys, such as one that ends with a space. The command omits them with a
+//! warning, `-o json` includes them, and `import --prune` keeps them.
 
 use clap::Args;
 use quorate::Client;

@@ -229,6 +229,8 @@ impl<'a> Rollout<'a> {
     }
 
     /// The changed keys that no running replica uses, or may use.
+    ///
+    /// `--rollback-on-failure` warns of them, because only the next start of a replica tests their values.
     pub(super) fn untested(&self) -> Vec<&'a str> {
         let is_tested = |KeyChange { context, key, .. }: &KeyChange| {
             let mut readers = self.reports.iter().filter(|report| report.contexts.contains(context));

@@ -1,4 +1,7 @@
 //! `quorate service prune`: deletes what retired services and instances have left behind.
+//!
+//! The node of a service stays in the tree after its last instance has deregistered, so that `quorate check` can warn of
+//! it. The override of an instance that has left stays too.
 
 use std::time::Duration;
 

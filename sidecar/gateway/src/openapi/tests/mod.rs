@@ -1,4 +1,6 @@
 //! Generates the OpenAPI document and the console's TypeScript types, and compares them with the committed files.
+//!
+//! If both were written by hand, every field would be defined three times.
 
 pub(crate) mod api;
 mod publish;

@@ -10,6 +10,8 @@
 //!   administer the ensemble, as trusted plaintext clients may. A registration that the ensemble then rejects is
 //!   dropped after ten minutes.
 //!
+//! Checks and TTL renewals continue during an outage, and the latest status is written when the quorum returns.
+//!
 //! After a restart without a quorum, renewals count, but probes wait. While the caller lacks its permission, the status
 //! is not written, but it can still deregister.
 
