@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use futures_util::FutureExt;
+
 use super::*;
 use crate::ensemble::leader::transfer::TransferError;
 
@@ -127,7 +129,7 @@ async fn proposals_on_a_partitioned_leader_apply_after_it_reconnects() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_follower_is_not_ready_although_connected() {
     let mut cluster = Cluster { election_timeout_ms: 300, ..Cluster::new(3) };
     cluster.start_all().await;
@@ -135,10 +137,10 @@ async fn lagging_follower_is_not_ready_although_connected() {
     let session = cluster.member(leader).open_session(40_000).await;
     let behind = cluster.member(cluster.followers(leader)[0]);
 
-    // Hold the replica's lock, so that the follower cannot apply entries.
-    let (release, told) = std::sync::mpsc::channel::<()>();
-    let replica = behind.replica.clone();
-    let holding = std::thread::spawn(move || replica.read(|_| told.recv()));
+    // Occupy the state machine, so that the follower cannot apply entries.
+    let (release, released) = oneshot::channel::<()>();
+    let raft = &behind.ensemble.voter().unwrap().raft;
+    raft.external_state_machine_request(|_machine| released.map(drop).boxed()).await.unwrap();
     cluster.member(leader).write(session, create("/unseen")).await;
     let readiness = behind.ensemble.readiness();
     cluster
@@ -149,7 +151,6 @@ async fn lagging_follower_is_not_ready_although_connected() {
         .await;
     drop(release);
 
-    holding.join().unwrap().unwrap_err();
     cluster.ready().await;
     cluster.stop().await;
 }
