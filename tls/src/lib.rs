@@ -113,8 +113,6 @@ pub const HTTP2: &[u8] = b"h2";
 fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
     #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
-    // rustls prefers P-384, which ring computes so slowly that it dominates the cost of a connection.
-    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
     // Prefer AES-128: it matches the strength of the key exchange and is faster than AES-256.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     Ok(Arc::new(provider))
@@ -123,15 +121,4 @@ fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
 #[cfg(not(feature = "ring"))]
 fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
     CryptoProvider::get_default().cloned().ok_or(LoadError::NoProvider)
-}
-
-#[cfg(all(test, feature = "ring"))]
-mod tests {
-    use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
-
-    #[test]
-    fn fastest_key_exchange_is_preferred() {
-        let groups: Vec<_> = super::provider().unwrap().kx_groups.iter().map(|group| group.name()).collect();
-        assert_eq!(groups, [X25519, secp256r1, secp384r1]);
-    }
 }
