@@ -19,7 +19,7 @@ pub const INTERRUPTED: &str = "quorate-interrupted";
 
 pub fn name_recipient(headers: &mut HeaderMap, instance: &Instance) {
     if let Some(service) = instance.metadata(SERVICE_KEY)
-        && let Ok(value) = HeaderValue::try_from(format!("{} {service}", instance.uri()))
+        && let Ok(value) = HeaderValue::from_bytes(format!("{} {service}", instance.uri()).as_bytes())
     {
         headers.insert(RECIPIENT, value);
     }
@@ -33,4 +33,19 @@ pub(super) fn take_outcome(headers: &mut HeaderMap) -> Option<Outcome> {
     }
     let reason = headers.remove(RoleError::HEADER)?;
     Some(if reason == OTHER_SERVICE { Outcome::NotConnected } else { Outcome::Misdirected })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recipient_is_named_if_its_path_is_not_ascii() {
+        let instance = Instance::builder("orders").id("1").address("h").port(1).meta(SERVICE_KEY, "/zürich/orders");
+        let mut headers = HeaderMap::new();
+
+        name_recipient(&mut headers, &instance.build().unwrap());
+
+        assert_eq!(headers[RECIPIENT].as_bytes(), "http://h:1 /zürich/orders".as_bytes());
+    }
 }

@@ -328,8 +328,10 @@ impl CheckDefinition {
             return Err(("headers", "only a file in --services-dir may set headers; remove this field".into()));
         }
         // Values may be secrets, so the error does not show them.
-        let parse = |(name, value): (&String, &String)| match (HeaderName::try_from(name), HeaderValue::try_from(value))
-        {
+        let parse = |(name, value): (&String, &String)| match (
+            HeaderName::try_from(name),
+            HeaderValue::from_bytes(value.as_bytes()),
+        ) {
             (Ok(name), Ok(value)) => Ok((name, value)),
             (Err(_), _) => {
                 Err(("headers", format!("{name:?} is not an HTTP header name; use letters, digits and `-`")))
@@ -427,4 +429,20 @@ fn parse_host(host: &str) -> Result<String, (&'static str, String)> {
         return Ok(unbracketed.to_owned());
     }
     Err(("host", format!("expected a host name or an IP address without a port, not {host:?}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn header_value_may_be_any_text_without_control_characters() {
+        let parse = |value: &str| {
+            let headers = Some([("x-site".to_owned(), value.to_owned())].into());
+            CheckDefinition { headers, ..Default::default() }.headers(Trust::File)
+        };
+
+        assert_eq!(parse("Zürich").unwrap()["x-site"].as_bytes(), "Zürich".as_bytes());
+        assert_eq!(parse("a\nb").unwrap_err().0, "headers");
+    }
 }
