@@ -73,7 +73,8 @@ const MIGRATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// With the `otlp` feature, these histograms include the buckets that OpenTelemetry advises. A server error also has
 /// `error_type`. An unknown route, method or service is `_OTHER`, and so is a gRPC method until its handler has
 /// responded once. If the caller disconnects, the status is 499, or `CANCELLED` for gRPC. A request is measured and
-/// traced until its response headers, so a later failure of a stream is not counted.
+/// traced until its response headers, so a later failure of a stream is not counted. The span of a gRPC request has
+/// the deprecated attributes too, including `rpc.system`.
 ///
 /// A call with the client of `boot.http` is measured once, including its retries, unless it is cancelled. Its address
 /// and port are those of its URL, such as `stock` and 80, not those of an instance. If it fails, `error_type` is the

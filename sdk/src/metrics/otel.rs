@@ -20,6 +20,7 @@ const INTEGER_ATTRIBUTES: [&str; 3] = ["http.response.status_code", "rpc.grpc.st
 const ADVISED_BOUNDARIES: [f64; 5] = [0.075, 0.75, 2.5, 7.5, 10.0];
 
 /// A [`Recorder`] that exports through an OpenTelemetry meter. Requires the `otel` feature. Durations are in seconds.
+/// Each built-in metric is exported with its description.
 ///
 /// The meter must come from the same version of the `opentelemetry` crate that this crate depends on.
 ///

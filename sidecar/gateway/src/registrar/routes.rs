@@ -28,7 +28,7 @@ pub(crate) fn routes(registrar: Registrar) -> Router {
 struct Registered<'a> {
     #[serde(flatten)]
     instance: InstanceJson<'a>,
-    /// How long the worker counts without a repeat. Only in the response to a registration with `worker`.
+    /// How long the worker counts without a repeat, which is 10 s. Only in the response to a registration with `worker`.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker_ttl_ms: Option<u64>,
     /// The durations that were out of range, such as `checks[0].ttl_ms`, with the values that apply. Only in the
