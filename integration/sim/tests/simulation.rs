@@ -92,10 +92,11 @@ fn a_full_tree_violates_no_guarantee() {
 #[test]
 #[ignore = "second tier: long"]
 fn crash_detection_violates_no_guarantee_unless_a_closed_connection_counts_as_an_exit() {
-    let arguments = ["--seed", "42", "--inject", "closed-connection-ends-the-session"];
+    let bug = "closed-connection-ends-the-session";
 
-    let correct = simulate(&arguments[..2]);
-    let injected = simulate(&arguments);
+    let correct = simulate(&["--seed", "42"]);
+    // Most seeds reveal the bug, but any change to the schedule can change which ones.
+    let injected = simulate(&["--scenario", "crash", "--until-failure", "--seeds", "8", "--inject", bug]);
 
     assert!(correct.status.success(), "{}", text(&correct));
     assert!(text(&injected).contains("a running holder had a lease"), "{}", text(&injected));
