@@ -61,7 +61,8 @@ impl ClientProcess {
         static WARNING: LogThrottle = LogThrottle::every(Duration::from_secs(60));
         let (bytes, pidfd) = receive_pidfd(socket, buf)?;
         let Some(pidfd) = pidfd else { return Ok(bytes) };
-        #[expect(deprecated, reason = "an `OwnedFd` is I/O safe, and the replacement is an unsafe function")]
+        // Not `expect`, because older versions of Tokio do not deprecate it.
+        #[allow(deprecated, reason = "an `OwnedFd` is I/O safe, and the replacement is an unsafe function")]
         let registered = permits
             .clone()
             .try_acquire_owned()
