@@ -542,6 +542,7 @@ async fn rejected_update_leaves_the_instance_unchanged() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn exceeded_quota_is_reported_and_registration_resumes_when_it_is_lifted() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;

@@ -170,6 +170,7 @@ async fn slow_calls_move_their_key_only_if_they_exceed_the_declared_time() -> Re
 
 /// In turn, they would take over two minutes.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn many_services_are_opened_together() -> Result<()> {
     let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
     let link = Link::with_buffers(1024, 64 * 1024);

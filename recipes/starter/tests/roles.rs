@@ -231,6 +231,7 @@ async fn stale_view_does_not_misdirect_an_http_or_grpc_call() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn handover_waits_for_a_request_whose_caller_has_left() {
     let record: Arc<Record> = Arc::default();
     let (replicas, view) = replicas(2, &record).await;
@@ -266,6 +267,7 @@ async fn lost_role_interrupts_the_request() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn key_stays_with_its_instance_until_that_one_is_gone() {
     let (mut replicas, view) = replicas(3, &Arc::default()).await;
     let caller = caller(&view);

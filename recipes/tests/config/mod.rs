@@ -195,6 +195,7 @@ async fn initial_value_must_be_present_and_valid() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn keys_changed_in_one_transaction_appear_atomically() {
     // There are more keys than one batch of reads covers, so several transactions commit during a reload.
     const KEYS: usize = 200;

@@ -22,6 +22,7 @@ async fn commits<T>(client: &Client, work: impl Future<Output = T>) -> (T, u64) 
 /// Requests that are sent in sequence can never share a log entry, so one entry also proves one round trip for the
 /// writes. Pipelined requests are occasionally split, for example by a heartbeat, so this checks the median.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn an_uncontended_lock_takes_one_commit_whether_or_not_its_key_exists() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

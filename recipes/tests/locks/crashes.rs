@@ -142,6 +142,7 @@ async fn job_whose_other_runs_succeed_is_not_delayed() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn expiries_on_request_cause_no_delay() {
     for kind in [Kind::Leader, Kind::Partition, Kind::Job] {
         let mut replicas = Replicas::start(kind, 2).await;

@@ -77,6 +77,7 @@ async fn fail_over_and_back(client: Client, mut ensemble: TestEnsemble, fault: i
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn client_fails_over_and_back_when_its_preferred_member_crashes() {
     let ensemble = ensemble(3).await;
     fail_over_and_back(connect(&ensemble).await, ensemble, async |ensemble| ensemble.kill(1)).await;
@@ -100,6 +101,7 @@ async fn client_fails_over_and_back_when_its_preferred_member_is_partitioned() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn preferred_member_shuts_down_without_waiting_for_a_client_with_a_fallback() {
     let ensemble = ensemble(3).await;
     fail_over_and_back(connect(&ensemble).await, ensemble, async |ensemble| {

@@ -102,6 +102,7 @@ async fn free_keys_are_requested_before_the_first_reply() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn documented_number_of_keys_is_granted_and_fences_a_write() {
     // Without a wait, each key takes a round trip, and all of them must fit into the time for the ensemble's reply.
     for (level, wait, keys) in [(6, PATIENCE, 1000), (7, PATIENCE, 1000), (7, Duration::ZERO, 10)] {
@@ -189,6 +190,7 @@ async fn writes_are_linear_in_the_number_of_busy_keys() {
 
 /// Every caller must finish all of its rounds without a time limit, so a deadlock or starvation fails the test.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn callers_of_one_and_of_several_keys_neither_deadlock_nor_starve_nor_overlap() {
     const KEYS: usize = 5;
     for (seed, level) in [(1, 7), (2, 7), (3, 6)] {

@@ -255,6 +255,7 @@ async fn result_with_a_wait_of_zero_follows_the_release() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn next_try_lock_of_the_session_follows_the_release() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;

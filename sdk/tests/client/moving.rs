@@ -107,6 +107,7 @@ async fn slow_write_causes_no_probe_while_heartbeats_are_answered() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn client_leaves_a_server_that_answers_reads_but_no_heartbeats() {
     for value in [String::new(), "x".repeat(500_000)] {
         let mut peer = Peer::start().await;

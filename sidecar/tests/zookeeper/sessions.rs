@@ -27,6 +27,7 @@ async fn a_session_that_is_silent_expires_with_its_ephemerals() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn requests_alone_keep_a_session_alive() {
     let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(1)).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);

@@ -32,7 +32,7 @@ impl Call for Scripted<'_> {
         let id = attempt.pick.instance().id();
         self.tried.lock().push_str(id);
         if id == self.slow {
-            sleep(Duration::from_secs(3600)).await;
+            sleep(Duration::from_secs(60)).await;
         }
         (self.outcomes.iter().find(|(of, _)| *of == id).map_or(Success, |(_, outcome)| *outcome), id.to_owned())
     }
@@ -372,6 +372,7 @@ async fn random_call(calls: &Calls, retry: RetryMode) -> Vec<Option<Outcome>> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second tier: long"]
 async fn slow_or_interrupted_write_is_never_sent_again() {
     // Probes of this scheme fail without I/O, so the seed decides everything.
     let instance = |id| {

@@ -125,6 +125,7 @@ async fn production_is_refused_unless_the_mode_is_forced() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn killed_service_is_replaced_without_a_session_timeout_or_a_crash_delay() {
     let machine = Machine::new();
     let host = machine.spawn(&[("SPRING_APPLICATION_NAME", "host")]);

@@ -350,6 +350,7 @@ async fn replica_that_waits_for_a_bootstrap_is_not_ready() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn voter_that_drops_out_of_the_list_does_not_serve_until_it_is_removed() {
     let mut group = Replicas::new();
     let [_first, _second, mut third] = group.start().await;

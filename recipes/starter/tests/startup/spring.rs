@@ -11,6 +11,7 @@ use quorate_testkit::wait::{PATIENCE, eventually};
 use super::{ensemble, process::Process, store};
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn each_of_springs_sources_overrides_the_base_file() {
     let (ensemble, _client) = ensemble().await;
     let none = ("UNUSED", "");
@@ -130,6 +131,7 @@ async fn file_of_a_profile_cannot_move_contexts_that_are_already_imported() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn each_switch_keeps_a_ready_service_unregistered() {
     let (ensemble, client) = ensemble().await;
     for key in [

@@ -110,6 +110,7 @@ fn zookeeper_session(address: &str) -> TcpStream {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn clients_over_the_connection_limit_are_rejected_immediately() {
     let dir = tempfile::tempdir().unwrap();
     let mut serve = serve_alone(dir.path());

@@ -13,6 +13,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "second tier: long"]
 fn status_of_one_endpoint_covers_all_members_and_warns_of_failed_ones() {
     let mut members = Members::started();
     let told = eventually_blocking("all are up", || {

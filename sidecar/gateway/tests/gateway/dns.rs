@@ -277,6 +277,7 @@ async fn answers_continue_without_a_quorum_and_fail_without_a_replica() {
 
 /// Over TCP, a panic would close the connection without a response.
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn damaged_queries_get_a_valid_response() {
     let (harness, dns) = start(1).await;
     let _instance = register(&harness.client().await, Instance::builder("a").address("10.0.0.1").port(80)).await;

@@ -66,6 +66,7 @@ async fn waiting_requests_and_idle_connections_leave_space_for_renewals() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn locks_are_refused_once_their_renewals_need_all_connections() {
     let h = start().await;
     let http = h.http(1);

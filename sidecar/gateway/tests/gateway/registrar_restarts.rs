@@ -335,6 +335,7 @@ async fn a_restarted_sidecar_forgets_a_remote_instance_only_if_it_has_moved() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn restarts_that_end_before_the_node_is_replaced_keep_the_instance_listed() {
     let (mut h, client) = start().await;
     client.admin().finish_upgrade().await.unwrap();

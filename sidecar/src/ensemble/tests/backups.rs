@@ -104,6 +104,7 @@ async fn disk_bound_to_an_ensemble_does_not_join_another_after_a_restart() {
 
 /// The restored log starts with an entry id that no other ensemble has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn restored_member_does_not_follow_a_separately_bootstrapped_ensemble() {
     let (_dir, file, mut cluster) = backed_up().await;
     restore(&cluster, &file).await.unwrap();

@@ -91,6 +91,7 @@ async fn hung_forwarding_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn forwarding_whose_responses_hang_is_replaced_although_writes_get_through() {
     let proxied = Proxied::start().await;
     let follower = &proxied.cluster.member(proxied.follower).ensemble;

@@ -106,6 +106,7 @@ async fn vote_of_a_replaced_disk_does_not_count_when_it_returns() {
 
 /// The same leader must be able to register a disk again that it has registered before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn returning_disk_is_registered_and_promoted_again() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

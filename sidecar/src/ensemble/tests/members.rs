@@ -51,6 +51,7 @@ async fn write(cluster: &Cluster, by: u8, session: SessionId, names: &mut Vec<St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn ensemble_grows_to_three_and_replaces_every_member_without_data_loss() {
     let mut cluster = Cluster::started(1).await;
     let mut session = cluster.member(1).open_session(40_000).await;

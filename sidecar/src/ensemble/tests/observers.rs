@@ -99,6 +99,7 @@ async fn diverged_observer_replica_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: long"]
 async fn proposal_pending_in_an_evicted_observer_stream_is_applied_once() {
     let (kit, member, observer) = member_and_observer().await;
     open_session(&observer).await;

@@ -71,6 +71,7 @@ async fn stale_disk_neither_votes_nor_serves_and_can_be_replaced() {
 
 /// No peer knows of a later incarnation, but the leader knows which entries the member acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn leader_detects_a_disk_that_lacks_acknowledged_entries() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

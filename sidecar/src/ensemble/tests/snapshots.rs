@@ -40,6 +40,7 @@ async fn with_small_snapshots() -> (Cluster, SessionId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn log_growth_triggers_snapshots_that_are_loaded_on_restart() {
     let (mut cluster, session) = with_small_snapshots().await;
 
@@ -121,6 +122,7 @@ async fn disk_registered_after_the_last_snapshot_counts_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: long"]
 async fn lagging_follower_installs_a_snapshot_and_resolves_pending_proposals() {
     let (mut cluster, session) = with_small_snapshots().await;
     let leader = cluster.leader().await;

@@ -22,6 +22,7 @@ fn family(count: usize) -> (Driver, quorate_tree::Author) {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn pages_list_every_child_once_within_the_size_limit() {
     let (driver, _) = family(1000);
     for bytes_max in [1, 100, 5000, 1 << 20] {

@@ -16,6 +16,7 @@ struct Limits {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn set_and_show_report_the_keys_that_have_no_effect() {
     let fixture = Fixture::start();
     // These exceed the size of a report until the replica binds them.

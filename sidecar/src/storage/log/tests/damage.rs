@@ -288,6 +288,7 @@ impl LastWrite {
 }
 
 #[test]
+#[ignore = "second tier: long"]
 fn write_torn_at_any_byte_is_discarded() {
     for (mark_before, background) in
         [(true, zeros()), (false, zeros()), (true, recycled_contents()), (false, recycled_contents())]
