@@ -80,10 +80,12 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets how long instances stay in the view when their disappearance suggests a registry problem: any of them soon
-    /// after this client has lost its session or failed to renew it for half of its timeout, or more than half of several
-    /// simultaneously. The default is the session timeout, and zero disables this protection. After a restore or
-    /// recovery, instances always stay until the ensemble's wait for old leases is over, and the period starts then.
+    /// Sets how long instances stay in the view when their disappearance suggests a registry problem: any of them
+    /// within one session timeout after an outage, or more than half of several simultaneously. An outage means that this
+    /// client has lost its session, or failed to renew it for half of its timeout.
+    ///
+    /// The default is this client's session timeout, and zero disables this protection. After a restore or recovery,
+    /// instances always stay until the ensemble's wait for old leases is over, and the period starts then.
     ///
     /// Instances that were not up, and those that were deregistered through this crate or the HTTP API, do not count. A
     /// view cannot distinguish a deregistration by Curator, or by a version before 0.4.0, from an expired session. If
