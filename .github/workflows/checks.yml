@@ -31,7 +31,6 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.part }}
-      - run: scripts/artifacts --print version
       - run: .ci/run ${{ matrix.part }}
 
   oldest-rust:
