@@ -6,7 +6,9 @@ import hashlib
 import http.client
 import os
 import re
+import signal
 import subprocess
+import time
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -53,6 +55,11 @@ class Server:
 
     def kill(self) -> None:
         self._process.kill()
+
+    def pause(self, seconds: float) -> None:
+        self._process.child.send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        self._process.child.send_signal(signal.SIGCONT)
 
     def restart(self) -> None:
         self.kill()

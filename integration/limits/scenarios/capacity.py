@@ -1,6 +1,7 @@
 """Fills the sessions, watches, registrations and tree of a member."""
 
 import ssl
+import time
 
 from launcher import eventually
 
@@ -85,6 +86,12 @@ def view_without_watches(bed: Testbed) -> None:
     with member_with_bystander(bed) as member:
         _fill_watches(member)
         Caller(member).send("config?at=excess").receive().expect_refusal("watch")
+
+        # The view and its client both time out after 10 s. After this pause, the server finds both timers expired.
+        caller = Caller(member).send("config?at=late")
+        time.sleep(9)
+        member.pause(2)
+        caller.receive().expect_refusal("watch")
 
 
 def _fill_watches(member: Server) -> int:

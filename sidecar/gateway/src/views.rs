@@ -507,7 +507,10 @@ async fn follow<S: Source>(
         account.resize(|_| empty_bytes + bytes)?;
         Ok::<_, ApiError>((S::open(client, key).await?, inputs))
     };
-    let Ok(opened) = timeout(REQUEST_TIMEOUT, open).await else {
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    // The client has the same timeout, so its error can arrive together with the deadline.
+    let opened = timeout_at(deadline, open).await.ok().filter(|opened| opened.is_ok() || Instant::now() < deadline);
+    let Some(opened) = opened else {
         check_watch_limit(client, S::roots(key)).boxed().await?;
         return Err(ApiError::unavailable(format!(
             "timed out after {REQUEST_TIMEOUT:?} reading {} from the replica; retry later",
