@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
@@ -507,16 +508,16 @@ async fn follow<S: Source>(
         account.resize(|_| empty_bytes + bytes)?;
         Ok::<_, ApiError>((S::open(client, key).await?, inputs))
     };
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    // The client has the same timeout, so its error can arrive together with the deadline.
-    let opened = timeout_at(deadline, open).await.ok().filter(|opened| opened.is_ok() || Instant::now() < deadline);
-    let Some(opened) = opened else {
-        check_watch_limit(client, S::roots(key)).boxed().await?;
-        return Err(ApiError::unavailable(format!(
+    let opened = timeout(REQUEST_TIMEOUT, open).await.unwrap_or_else(|_| {
+        Err(ApiError::unavailable(format!(
             "timed out after {REQUEST_TIMEOUT:?} reading {} from the replica; retry later",
             S::describe(key)
-        )));
-    };
+        )))
+    });
+    // At the watch limit, either this timeout or that of the client ends the wait.
+    if opened.as_ref().is_err_and(|error| error.status() == StatusCode::SERVICE_UNAVAILABLE) {
+        check_watch_limit(client, S::roots(key)).boxed().await?;
+    }
     let (mut source, inputs) = opened?;
     let closed = client.shutdown_token();
     let mut last: Option<Arc<Snapshot<S::Value>>> = None;
