@@ -37,12 +37,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let begun = Instant::now();
-    let mut ensemble = TestEnsemble::builder().members(3).synced(true).start().await?;
+    // The test kit limits sessions to twenty ticks, and its default tick is short.
+    let builder = TestEnsemble::builder().members(3).tick(PATIENCE / 20);
+    let mut ensemble = builder.synced(true).start().await?;
     step(1, &format!("three members ready after {}, with every write synced to disk", ms(begun)));
 
     let connect = async |name: &str| {
         let client = Client::builder(ensemble.endpoints()).client_name(name);
-        client.session_timeout(Duration::from_secs(2)).connect().await
+        client.session_timeout(PATIENCE).connect().await
     };
     let ada = connect("ada").await?;
     let grace = connect("grace").await?;
