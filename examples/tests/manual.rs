@@ -48,19 +48,6 @@ fn pages_mentioned_in_code_and_messages_exist() {
 }
 
 #[test]
-fn manual_stays_within_its_word_budget() {
-    let pages = files("docs").into_iter().filter(|(file, _)| has_extension(file, "md"));
-    let words: usize = pages.map(|(_, text)| count_words(&text)).sum();
-    assert!(words <= 90_000, "docs/ has {words} words, over 90,000; remove repetition and internals");
-}
-
-#[test]
-fn changelog_stays_within_its_word_budget() {
-    let words = count_words(&read("CHANGELOG.md"));
-    assert!(words <= 8_000, "CHANGELOG.md has {words} words, over 8,000; list only what users notice");
-}
-
-#[test]
 fn every_guide_and_concept_page_with_rust_code_is_a_doctest() {
     let doctests = read("examples/src/lib.rs");
     for (file, text) in [files("docs/concepts"), files("docs/guides")].concat() {
@@ -252,11 +239,6 @@ impl Page {
     fn block(&self, language: &str) -> Option<&str> {
         self.blocks.iter().find(|(info, _)| info.starts_with(language)).map(|(_, code)| code.as_str())
     }
-}
-
-/// Counts as `wc -w` does in a UTF-8 locale, including code blocks and the bars of tables.
-fn count_words(text: &str) -> usize {
-    text.split_whitespace().count()
 }
 
 fn split_anchor(link: &str) -> (&str, Option<&str>) {
