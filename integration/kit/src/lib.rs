@@ -1,4 +1,4 @@
-//! What the tests of all crates share. This crate does not depend on the server, the SDK or the recipes.
+//! What the tests of all crates share. This crate does not depend on the SDK or the recipes.
 
 pub mod cargo;
 pub mod explore;
@@ -7,7 +7,13 @@ pub mod otlp;
 pub mod peers;
 pub mod process;
 pub mod proxy;
+#[cfg(feature = "runner")]
+pub mod runner;
 pub mod silent;
+pub mod timeouts;
 pub mod wait;
 #[cfg(feature = "zookeeper")]
 pub mod zookeeper;
+
+#[cfg(feature = "runner")]
+pub use quorate_testkit_macros::test;

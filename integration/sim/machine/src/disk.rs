@@ -469,10 +469,10 @@ unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
     moved
 }
 
-/// Always succeeds: a killed process never closes its files here, so its locks would block its successor.
+/// Always succeeds on a simulated disk: a killed process never closes its files here, so its locks would block its successor.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
-    if try_state().is_some() {
+    if try_state().is_some_and(|state| host(state).is_some()) {
         return 0;
     }
     // SAFETY: the arguments are integers.

@@ -1,7 +1,8 @@
-//! Host name lookups, which can be slow or fail. All hosts share one IP address, so every name resolves to it.
+//! Host name lookups, which can be slow or fail. All hosts share one IP address, so every name resolves to it, except
+//! those in the reserved domain `invalid`.
 
 use std::{
-    ffi::{c_char, c_int},
+    ffi::{CStr, c_char, c_int},
     net::Ipv4Addr,
     ptr, thread,
     time::Duration,
@@ -20,7 +21,7 @@ pub struct Dns {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getaddrinfo(
-    _name: *const c_char,
+    name: *const c_char,
     _service: *const c_char,
     _hints: *const libc::addrinfo,
     result: *mut *mut libc::addrinfo,
@@ -30,6 +31,10 @@ unsafe extern "C" fn getaddrinfo(
     thread::sleep(dns.delay);
     if dns.fails {
         return libc::EAI_AGAIN;
+    }
+    // SAFETY: the caller guarantees a valid string, unless it passes none.
+    if !name.is_null() && unsafe { CStr::from_ptr(name) }.to_bytes().ends_with(b".invalid") {
+        return libc::EAI_NONAME;
     }
     let address = libc::sockaddr_in {
         sin_family: libc::AF_INET as libc::sa_family_t,

@@ -11,7 +11,9 @@
 //! - `dns`: host name lookups;
 //! - `unix`: Unix sockets, and pidfds that report the exit of a process;
 //! - `disk`: the contents of a disk after a power loss;
-//! - `listings`: deterministic directory listings.
+//! - `listings`: deterministic directory listings;
+//! - `unsupported`: what a run must not use;
+//! - `preload`: the entry point of the shared library.
 //!
 //! This is the only crate with `unsafe`, because its functions have the signatures of the C library. Only the running thread
 //! accesses their shared state.
@@ -27,9 +29,11 @@ mod filter;
 mod heap;
 mod listings;
 mod network;
+mod preload;
 mod raw;
 mod threads;
 mod unix;
+mod unsupported;
 
 pub use self::{
     clocks::Clock,

@@ -14,7 +14,7 @@ use crate::{
     Process, State,
     filter::Route,
     raw::{self, fail, system_call},
-    state, threads, try_state,
+    state, threads, try_state, unsupported,
 };
 
 /// Reads an IPv4 address.
@@ -71,6 +71,10 @@ fn real_socket(fd: c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn socket(family: c_int, kind: c_int, protocol: c_int) -> c_int {
+    // The simulated hosts have only IPv4.
+    if try_state().is_some() && family == libc::AF_INET6 {
+        return fail(libc::EAFNOSUPPORT);
+    }
     let Some(state) = try_state().filter(|_| family == libc::AF_INET && kind & 0xf == libc::SOCK_STREAM) else {
         // SAFETY: the arguments are integers.
         let fd = unsafe { raw::call(libc::SYS_socket, [family as usize, kind as usize, protocol as usize, 0, 0, 0]) };
@@ -89,6 +93,11 @@ unsafe extern "C" fn socket(family: c_int, kind: c_int, protocol: c_int) -> c_in
 #[unsafe(no_mangle)]
 unsafe extern "C" fn bind(fd: c_int, to: *const libc::sockaddr, length: libc::socklen_t) -> c_int {
     let Some(state) = try_state().filter(|state| state.network.sockets.contains_key(&fd)) else {
+        // SAFETY: the caller guarantees a valid pointer.
+        if unsafe { address(to) }.is_some_and(|local| local.port() != 0) {
+            // The port would be a real one, which other runs compete for.
+            unsupported::reject("bind a UDP port");
+        }
         // SAFETY: the arguments are the caller's.
         return unsafe { raw::call(libc::SYS_bind, [fd as usize, to as usize, length as usize, 0, 0, 0]) as c_int };
     };
