@@ -26,6 +26,7 @@ use quorate_recipes::{
     Discovery, Instance, Registry,
     calls::{HealthyWithin, Idempotent},
     discovery::{InstanceBuilder, Status},
+    task::describe,
 };
 use quorate_starter::{
     Boot, Leadership, Problem, Result, Service, Target, ToTarget,
@@ -33,10 +34,11 @@ use quorate_starter::{
 };
 use quorate_testkit::{
     proxy::{Link, Proxy},
-    wait::{PATIENCE, eventually},
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
 };
 use tokio::{
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     sync::{oneshot, watch},
     time::sleep,
 };
@@ -73,7 +75,7 @@ fn named(name: &'static str) -> Router {
     Router::new().route("/", post(http)).fallback(async move || tonic::Status::not_found(name).into_http::<Body>())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn call_for_a_dead_instance_is_refused_by_the_service_at_its_address() -> Result<()> {
     let (orders, boot) = start(TestService::builder(), "orders", named("orders")).await;
     let (users, _) = start(orders.replica(), "users", named("users")).await;
@@ -89,7 +91,7 @@ async fn call_for_a_dead_instance_is_refused_by_the_service_at_its_address() -> 
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_accepts_calls_for_an_alias_and_through_a_proxy() -> Result<()> {
     let (users, boot) = start(TestService::builder(), "users", named("users")).await;
     let _alias = Registry::spring(users.client()).register(Instance::builder("people").http(address(&users))).await?;
@@ -100,7 +102,7 @@ async fn service_accepts_calls_for_an_alias_and_through_a_proxy() -> Result<()> 
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_call_or_interrupted_work_of_an_instance_is_not_retried() -> Result<()> {
     let runs = Arc::new(AtomicUsize::new(0));
     let counted = runs.clone();
@@ -138,7 +140,7 @@ async fn failed_call_or_interrupted_work_of_an_instance_is_not_retried() -> Resu
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn slow_calls_move_their_key_only_if_they_exceed_the_declared_time() -> Result<()> {
     let router = |name| named(name).route("/slow", post(pending::<()>));
     let (first, default) = start(TestService::builder(), "reports", router("first")).await;
@@ -169,10 +171,10 @@ async fn slow_calls_move_their_key_only_if_they_exceed_the_declared_time() -> Re
 }
 
 /// In turn, they would take over two minutes.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn many_services_are_opened_together() -> Result<()> {
-    let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+    let ensemble = timeouts::ensemble(1).start().await?;
     let link = Link::with_buffers(1024, 64 * 1024);
     let proxy = Proxy::start("127.0.0.1:0", ensemble.endpoint(1).trim_start_matches("http://"), link.clone()).await?;
     let builder = TestService::builder().endpoint([format!("http://{}", proxy.address())]);
@@ -186,7 +188,26 @@ async fn many_services_are_opened_together() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
+async fn calls_time_out() -> Result<()> {
+    let builder = TestService::builder().set("quorate.calls.stock.timeout", "200ms");
+    let unregistered = builder.set("spring.cloud.zookeeper.discovery.register", false);
+    let (caller, boot) = start(unregistered, "stock", Router::new()).await;
+    let silent = TcpListener::bind("127.0.0.1:0").await?;
+    let stock = Instance::builder("stock").http(silent.local_addr()?);
+    let _registration = Registry::spring(caller.client()).register(stock).await?;
+    let http = boot.http(["stock"]).await?;
+    let mut grpc = HealthClient::new(boot.grpc("stock").await?);
+
+    let error = describe(soon("the HTTP call", http.get("http://stock/").send()).await.unwrap_err());
+    let status = soon("the gRPC call", grpc.check(HealthCheckRequest::default())).await.unwrap_err();
+
+    assert!(error.contains("timed out"), "{error}");
+    assert!(format!("{status:?}").contains("Timeout expired"), "{status:?}");
+    Ok(())
+}
+
+#[quorate_testkit::test]
 async fn middleware_sees_the_error_of_an_explicit_timeout() -> Result<()> {
     fn fall_back<'a>(
         request: reqwest::Request,
@@ -206,7 +227,7 @@ async fn middleware_sees_the_error_of_an_explicit_timeout() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn interrupted_write_runs_once_whatever_the_error_type_of_its_handler() -> Result<()> {
     static RUNS: AtomicUsize = AtomicUsize::new(0);
     let (caller, boot) = start(TestService::builder(), "shop", Router::new()).await;
@@ -223,7 +244,7 @@ async fn interrupted_write_runs_once_whatever_the_error_type_of_its_handler() ->
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grpc_call_uses_the_port_that_grpc_spring_publishes() -> Result<()> {
     let (service, boot) = start(TestService::builder(), "orders", named("orders")).await;
     for (name, key) in [("current", "gRPC_port"), ("legacy", "gRPC.port")] {
@@ -238,7 +259,7 @@ async fn grpc_call_uses_the_port_that_grpc_spring_publishes() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn connection_is_not_reused_when_gunicorn_would_close_it_unless_the_idle_time_is_raised() -> Result<()> {
     let router = Router::new().fallback(async |ConnectInfo(peer): ConnectInfo<SocketAddr>| peer.to_string());
     let (service, boot) = start(TestService::builder(), "orders", router).await;
@@ -255,7 +276,7 @@ async fn connection_is_not_reused_when_gunicorn_would_close_it_unless_the_idle_t
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn default_timeout_limits_silence_and_an_explicit_one_the_whole_call() -> Result<()> {
     let events = async |Path(pause): Path<u64>| {
@@ -291,7 +312,7 @@ async fn default_timeout_limits_silence_and_an_explicit_one_the_whole_call() -> 
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn forwarded_upload_of_many_small_frames_arrives() -> Result<()> {
     const FRAMES: usize = 10_000;
     let (progress, received) = watch::channel(0);
@@ -327,7 +348,7 @@ async fn forwarded_upload_of_many_small_frames_arrives() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn enabling_a_failing_instance_does_not_publish_it_as_up() -> Result<()> {
     let (health, checked) = watch::channel(Ok(()));
     let wiring = async move |boot: Boot| -> Result<_> {

@@ -44,7 +44,7 @@ async fn flush(events: Events, stop: CancellationToken) -> Result<()> {
     events.add("task stopped").await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn requests_finish_before_tasks_and_tasks_before_hooks() {
     let events = Events::default();
     let state = events.clone();
@@ -62,7 +62,7 @@ async fn requests_finish_before_tasks_and_tasks_before_hooks() {
     assert_eq!(events.all(), ["request started", "request finished", "task stopped", "cache", "pool"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failing_task_gets_a_last_run_to_flush() {
     async fn write(events: Events, stop: CancellationToken) -> Result<()> {
         if stop.is_cancelled() {
@@ -82,7 +82,7 @@ async fn failing_task_gets_a_last_run_to_flush() {
     assert_eq!(events.all().last(), Some(&"flushed"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_hook_fails_the_shutdown_after_the_other_hooks() {
     let events = Events::default();
     let state = events.clone();
@@ -98,7 +98,7 @@ async fn failed_hook_fails_the_shutdown_after_the_other_hooks() {
     assert_eq!(events.all(), ["pool"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn replicas_migrate_one_at_a_time_before_they_are_ready() {
     let events = Events::default();
     let finish = CancellationToken::new();
@@ -131,7 +131,7 @@ async fn replicas_migrate_one_at_a_time_before_they_are_ready() {
     assert_eq!(events.all(), ["begin", "end", "begin", "end"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_migration_fails_the_start() {
     let wiring = async |boot: Boot| -> Result<_> {
         Ok(boot.service(()).migration("schema", |(), _| async { Err::<(), _>("no such table") }))

@@ -2,9 +2,8 @@
 
 use std::{env, process::Command};
 
-use quorate_sidecar::testing::TestEnsemble;
 use quorate_starter::{Boot, Result, Service, Starter, testing::TestService};
-use quorate_testkit::process::run;
+use quorate_testkit::{process::run, timeouts};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Runtime;
 
@@ -20,24 +19,24 @@ async fn empty(boot: Boot) -> Result<Service> {
     Ok(boot.service(()))
 }
 
-#[test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 fn test_kit_raises_the_open_file_limit() {
     run_child("machine::child_with_few_files", []);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "is a child process")]
 #[ignore = "run as a child process by another test"]
 async fn child_with_few_files() -> Result<()> {
     let few = Rlimit { current: Some(8), ..getrlimit(Resource::Nofile) };
     setrlimit(Resource::Nofile, few)?;
-    let ensemble = TestEnsemble::start(1).await?;
+    let ensemble = timeouts::ensemble(1).start().await?;
 
     setrlimit(Resource::Nofile, few)?;
     TestService::builder().endpoint(ensemble.endpoints()).set("spring.application.name", "shop").start(empty).await?;
     Ok(())
 }
 
-#[test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 fn unrelated_variable_costs_few_allocations() {
     let allocations = |count: u64| -> u64 {
         let variables = (0..count).map(|n| (format!("TOOL{n}_HOME"), "x".to_owned()));

@@ -4,7 +4,7 @@ mod problems;
 mod process;
 mod traces;
 
-use std::{io::Write, process::Command};
+use std::{io::Write, process::Command, time::Duration};
 
 use process::{Process, ensemble};
 use quorate_starter::{
@@ -14,7 +14,7 @@ use quorate_starter::{
     testing::TestService,
 };
 use quorate_testkit::{
-    peers,
+    peers, timeouts,
     wait::{eventually, soon},
 };
 use tokio::net::TcpStream;
@@ -52,7 +52,7 @@ async fn start_with_failing_task() -> TestService {
     builder.set("quorate.locks.orders.wait", "30s").start(wiring).await.unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failing_task_is_named_without_its_error() {
     let service = start_with_failing_task().await;
 
@@ -82,12 +82,12 @@ async fn metrics_with_bounded_labels() -> String {
     text
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn metrics_have_bounded_labels() {
     metrics_with_bounded_labels().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: needs promtool"]
 async fn metrics_pass_promtool() {
     let tools = peers::find(peers::DEPLOY);
@@ -99,7 +99,7 @@ async fn metrics_pass_promtool() {
     assert!(output.status.success(), "{output:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn starting_service_is_live_but_not_ready() {
     let ensemble = ensemble().await;
     let mut stock = Process::spawn(&ensemble, "stock", &[("CHILD_PAUSES", "1")]);
@@ -113,9 +113,10 @@ async fn starting_service_is_live_but_not_ready() {
     stock.ready().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn liveness_fails_while_the_runtime_of_a_service_without_tasks_is_blocked() {
-    let ensemble = ensemble().await;
+    // Liveness fails after one session timeout. The test does not depend on keeping this short session.
+    let ensemble = timeouts::ensemble(1).tick(Duration::from_secs(2)).start().await.unwrap();
     let mut stock = Process::spawn(&ensemble, "stock", &[("QUORATE_SESSION_TIMEOUT", "4s")]);
     stock.ready().await;
 
@@ -130,7 +131,7 @@ async fn liveness_fails_while_the_runtime_of_a_service_without_tasks_is_blocked(
     eventually("liveness", async || stock.probe("/livez").await.0 == 200).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn log_follows_its_levels_and_has_each_cause_once() {
     let ensemble = ensemble().await;
     let levels = [
@@ -150,7 +151,7 @@ async fn log_follows_its_levels_and_has_each_cause_once() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn liveness_probe_responds_behind_more_idle_connections_than_the_limit() {
     let ensemble = ensemble().await;
     // The management port then has a limit of 16 connections, and none of them times out.
@@ -167,7 +168,7 @@ async fn liveness_probe_responds_behind_more_idle_connections_than_the_limit() {
     assert!(stock.stop().await.contains("connection limit reached"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn http_calls_are_measured_by_service_and_outcome() {
     async fn wiring(boot: Boot) -> Result<Service<()>> {
         let http = boot.http(["stock", "billing"]).await?;

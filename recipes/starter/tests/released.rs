@@ -1,6 +1,7 @@
 //! A rolling update from a replica that uses the plain recipes to one that uses the starter, and its rollback.
 //!
 //! The plain replica runs in this process, unless `QUORATE_RELEASED_REPLICA` names a build of it against a release.
+//! That starts a child process, so it also needs `QUORATE_TEST_CLOCK=real`.
 
 mod plain;
 
@@ -14,8 +15,8 @@ use std::{
 use anyhow::{Result, ensure};
 use axum::routing::post;
 use quorate::Client;
-use quorate_sidecar::testing::TestEnsemble;
 use quorate_starter::{Boot, CancellationToken, Problem, Service, testing::TestService};
+use quorate_testkit::timeouts;
 use tokio::process::Command;
 
 async fn orders(boot: Boot) -> quorate_starter::Result<Service<Client>> {
@@ -28,9 +29,9 @@ async fn orders(boot: Boot) -> quorate_starter::Result<Service<Client>> {
         .route("/pay", post(move || locks.run(42, |_| ready(Ok::<(), Problem>(()))))))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn starter_and_plain_replicas_share_locks_leader_and_job() -> Result<()> {
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await?;
+    let ensemble = timeouts::ensemble(1).start().await?;
     // Keeps the namespace while the replicas are replaced.
     let idle = TestService::builder().endpoint(ensemble.endpoints()).set("spring.application.name", "idle");
     let idle = idle.start(|boot| ready(anyhow::Ok(boot.service(())))).await?;

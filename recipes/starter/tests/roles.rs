@@ -151,7 +151,7 @@ async fn send(caller: &HttpClient, path: &str, target: Target, body: &str) -> Re
     Ok(request.send().await?.error_for_status()?.text().await?)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn rolling_restart_fails_no_request_and_processes_each_once_under_its_role() {
     let record = Arc::default();
@@ -195,7 +195,7 @@ async fn rolling_restart_fails_no_request_and_processes_each_once_under_its_role
     assert!(BTreeSet::from_iter(&tokens["relay"]).len() > 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instance_without_the_role_refuses_or_forwards() {
     let record = Arc::default();
     let (replicas, view) = replicas(2, &record).await;
@@ -211,7 +211,7 @@ async fn instance_without_the_role_refuses_or_forwards() {
     assert!(view.all().iter().any(|instance| instance.roles().contains(&"leader of relay".into())));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stale_view_does_not_misdirect_an_http_or_grpc_call() {
     let record = Arc::default();
     let (replicas, _view) = replicas(2, &record).await;
@@ -230,7 +230,7 @@ async fn stale_view_does_not_misdirect_an_http_or_grpc_call() {
     assert_eq!(*record.requests.lock(), ["once"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn handover_waits_for_a_request_whose_caller_has_left() {
     let record: Arc<Record> = Arc::default();
@@ -254,7 +254,7 @@ async fn handover_waits_for_a_request_whose_caller_has_left() {
     assert_eq!(*record.requests.lock(), ["slow", "next"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lost_role_interrupts_the_request() {
     let record: Arc<Record> = Arc::default();
     let (replicas, _view) = replicas(1, &record).await;
@@ -266,7 +266,7 @@ async fn lost_role_interrupts_the_request() {
     assert_eq!(soon("the response", request).await.unwrap().unwrap().status(), 504);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn key_stays_with_its_instance_until_that_one_is_gone() {
     let (mut replicas, view) = replicas(3, &Arc::default()).await;
@@ -287,7 +287,7 @@ async fn key_stays_with_its_instance_until_that_one_is_gone() {
     assert!(before.iter().zip(owners().await).all(|(before, after)| (*before == after) == (before != "2")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn error_names_the_role_and_the_replicas_that_cannot_publish_it() {
     let old = Instance::builder("orders").id("old").address("127.0.0.1").port(1).build().unwrap();
     let caller = caller(&ServiceView::fixed("orders", [old]));
@@ -298,7 +298,7 @@ async fn error_names_the_role_and_the_replicas_that_cannot_publish_it() {
     assert!(error.contains(r#"the leader of "relay""#) && error.contains("versions before 0.5.0"), "{error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn refusal_inside_started_work_does_not_repeat_the_request() {
     let record = Arc::default();
     let (_replicas, view) = replicas(1, &record).await;
@@ -337,7 +337,7 @@ async fn responders(caller: &HttpClient, header: &str) -> String {
     replicas
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn settings_select_the_strategy_and_the_zone() {
     let record = Arc::default();
     let zone = "spring.cloud.zookeeper.discovery.metadata.zone";
@@ -377,7 +377,7 @@ impl Strategy for ByHeader {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn custom_strategy_sees_the_http_or_grpc_request() {
     let record = Arc::default();
     let key = "spring.cloud.zookeeper.discovery.metadata.replica";
@@ -400,7 +400,7 @@ async fn custom_strategy_sees_the_http_or_grpc_request() {
     assert_eq!(Vec::from_iter(&*paths.lock()), ["/grpc.health.v1.Health/Check", "/replica"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn received_refusal_cannot_be_passed_on_as_the_callers_own() {
     let (_replicas, view) = replicas(2, &Arc::default()).await;
     let follower = view.all().into_iter().find(|instance| !instance.has_tag("relay")).unwrap();

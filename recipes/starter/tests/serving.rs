@@ -47,7 +47,7 @@ async fn open(url: &str, text: &str) -> TcpStream {
     socket
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn open_grpc_streams_do_not_block_further_calls() {
     let (reporter, health) = tonic_health::server::health_reporter();
     let service = builder().start(async |boot: Boot| -> Result<_> { Ok(boot.service(()).grpc(health)) }).await.unwrap();
@@ -62,7 +62,7 @@ async fn open_grpc_streams_do_not_block_further_calls() {
     drop(reporter);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn idle_connections_are_closed_on_both_ports() {
     let service = builder().set("server.tomcat.connection-timeout", "200ms").start(wiring).await.unwrap();
 
@@ -74,7 +74,7 @@ async fn idle_connections_are_closed_on_both_ports() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn keep_alive_timeout_applies_only_after_the_first_request() {
     let service = builder().set("server.tomcat.keep-alive-timeout", "100ms").start(wiring).await.unwrap();
     let mut slow = open(&service.url(""), HALF_A_REQUEST).await;
@@ -90,7 +90,7 @@ async fn keep_alive_timeout_applies_only_after_the_first_request() {
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn idle_connections_yield_to_a_caller_at_the_limit() {
     for text in [SILENT, HALF_A_REQUEST, ONE_REQUEST] {
         let builder = builder().set("server.tomcat.max-connections", 1).set("server.tomcat.connection-timeout", -1);
@@ -104,7 +104,7 @@ async fn idle_connections_yield_to_a_caller_at_the_limit() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn metrics_include_those_of_the_application_and_the_process() {
     let service = builder().start(wiring).await.unwrap();
 
@@ -131,7 +131,7 @@ fn name_the_callee<'a>(
     next.run(request, extensions)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn middleware_runs_for_declared_services_and_other_hosts() {
     let echo = get(async |headers: HeaderMap| format!("{:?}", headers.get("callee")));
     let stock = Router::new().route("/echo", echo.clone());
@@ -164,7 +164,7 @@ fn wrap_error<'a>(
     })
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs a name without a dot that does not resolve")]
 async fn failed_lookup_is_recognized_inside_the_error_of_a_middleware() {
     let wiring = async |boot: Boot| -> Result<_> {
         let http = ClientBuilder::from_client(boot.http(["stock"]).await?).with(wrap_error).build();

@@ -17,15 +17,21 @@ use axum::{Router, response::Redirect, routing::get};
 use process::{Process, http};
 use quorate::Client;
 use quorate_recipes::{Discovery, Instance, Registry, config::replica_reports, discovery::RoundRobin};
-use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
+};
 use quorate_tls::authority::{Authority, Request};
 use rustix::process::Signal;
 use tokio::net::TcpListener;
 use tonic::transport::{Identity, Server, ServerTlsConfig, server::TcpIncoming};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-#[tokio::test]
+/// Lets a call connect again if a pause of the host has exceeded its connect timeout, which is not a setting.
+const PATIENT_CALLS: &str = "quorate.calls.stock.wait: 30s";
+
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
     let (ensemble, _client) = ensemble().await;
@@ -96,7 +102,7 @@ async fn mistakes_fail_the_start_with_advice_and_without_secrets() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn variables_and_profiles_override_the_file() {
     let (ensemble, client) = ensemble().await;
     let (_listener, unreachable) = silent().await;
@@ -124,7 +130,7 @@ async fn variables_and_profiles_override_the_file() {
     assert!(!orders.log().contains("management port") && !orders.log().contains("ignoring a setting"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn mistakes_in_the_ensemble_only_warn() {
     let (ensemble, client) = ensemble().await;
     store(&client, "quorate.drian", "1s").await;
@@ -141,7 +147,7 @@ async fn mistakes_in_the_ensemble_only_warn() {
     orders.logged("restart the service to apply it").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn job_follows_valid_changes_and_reports_invalid_ones() {
     let (ensemble, client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "", &[]);
@@ -159,7 +165,7 @@ async fn job_follows_valid_changes_and_reports_invalid_ones() {
     orders.logged("report failed: disk is full").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn replica_with_a_failing_check_runs_only_its_plain_tasks() {
     let (ensemble, _client) = ensemble().await;
     let sick = Process::spawn(&ensemble.endpoint(1), "variant: failing-check", &[]);
@@ -173,7 +179,7 @@ async fn replica_with_a_failing_check_runs_only_its_plain_tasks() {
     assert!(!sick.log().contains("is running at"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn plain_recipes_call_the_service_over_http_and_grpc() {
     let (ensemble, client) = ensemble().await;
     let file = "spring.cloud.zookeeper.discovery: { instance-id: first, metadata.zone: eu }";
@@ -184,12 +190,13 @@ async fn plain_recipes_call_the_service_over_http_and_grpc() {
     let balancer = view.balancer(RoundRobin);
     let caller = reqwest_middleware::ClientBuilder::new(http()).with(balancer.http()).build();
     assert_eq!(caller.get("http://orders/peer").send().await.unwrap().text().await.unwrap(), "127.0.0.1");
-    soon("the call", HealthClient::new(balancer.grpc()).check(HealthCheckRequest::default())).await.unwrap();
+    let channel = balancer.grpc().wait_up_to(PATIENCE);
+    soon("the call", HealthClient::new(channel).check(HealthCheckRequest::default())).await.unwrap();
     let instances = view.instances();
     assert_eq!((instances[0].id(), instances[0].zone()), ("first", Some("eu")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn only_declared_services_bypass_the_proxy() {
     let (ensemble, client) = ensemble().await;
     let proxy = format!("http://{}", respond_with("proxy").await);
@@ -205,7 +212,7 @@ async fn only_declared_services_bypass_the_proxy() {
     eventually("a direct call", async || orders.post("/http", "http://stock/").await == "stock").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn failed_lookup_suggests_declaring_the_service_and_keeps_its_cause() {
     let (ensemble, _client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "", &[]);
@@ -215,19 +222,23 @@ async fn failed_lookup_suggests_declaring_the_service_and_keeps_its_cause() {
     assert!(error.contains("it is not declared") && error.contains("dns error"), "{error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[cfg(target_os = "linux")]
 async fn retry_after_a_redirect_to_another_host_keeps_the_connect_timeout() {
     let (ensemble, client) = ensemble().await;
     let (closing, target) = silent().await;
     let (listener, address) = silent().await;
     let redirect = Redirect::to(&format!("http://localhost:{}/", target.port()));
-    tokio::spawn(axum::serve(listener, Router::new().fallback(async || redirect)).into_future());
+    let router = Router::new().route("/name", get("near")).fallback(async || redirect);
+    tokio::spawn(axum::serve(listener, router).into_future());
     let dropping = quorate_testkit::silent::Silent::dropping("127.0.0.1:0");
     let registry = Registry::spring(&client);
     let _first = registry.register(Instance::builder("stock").http(address).zone("near")).await.unwrap();
     let _second = registry.register(Instance::builder("stock").http(dropping.address())).await.unwrap();
-    let orders = Process::spawn(&ensemble.endpoint(1), "quorate.calls.stock: { zone: near, timeout: 30s }", &[]);
+    let file = "quorate.calls: { max-idle-time: 1m, stock: { zone: near, timeout: 30s } }";
+    let orders = Process::spawn(&ensemble.endpoint(1), file, &[]);
+    // The first attempt reuses this connection, so that only the retry can exceed the connect timeout.
+    eventually("a connection", async || orders.post("/http", "http://stock/name").await == "near").await;
 
     let (error, _) = tokio::join!(orders.post("/http", "http://stock/"), async {
         soon("the redirected request", closing.accept()).await.map(drop).unwrap();
@@ -238,7 +249,7 @@ async fn retry_after_a_redirect_to_another_host_keeps_the_connect_timeout() {
     assert!(error.contains("(Connect)") && !error.contains("operation timed out"), "{error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn redirect_uses_the_proxy_unless_it_stays_within_the_service() {
     let (ensemble, client) = ensemble().await;
     let (listener, address) = silent().await;
@@ -251,26 +262,13 @@ async fn redirect_uses_the_proxy_unless_it_stays_within_the_service() {
     let stock = Instance::builder("stock").address("LOCALHOST").port(address.port());
     let _registration = Registry::spring(&client).register(stock).await.unwrap();
     let proxy = format!("http://{}", respond_with("proxy").await);
-    let orders = Process::spawn(&ensemble.endpoint(1), "", &[("HTTP_PROXY", proxy.as_str())]);
+    let orders = Process::spawn(&ensemble.endpoint(1), PATIENT_CALLS, &[("HTTP_PROXY", proxy.as_str())]);
 
     assert_eq!(orders.post("/http", "http://stock/outside").await, "proxy");
     assert_eq!(orders.post("/http", "http://stock/inside").await, "stock");
 }
 
-#[tokio::test]
-async fn calls_time_out() {
-    let (ensemble, client) = ensemble().await;
-    let (_listener, address) = silent().await;
-    let _registration = Registry::spring(&client).register(Instance::builder("stock").http(address)).await.unwrap();
-    let orders = Process::spawn(&ensemble.endpoint(1), "quorate.calls.stock.timeout: 200ms", &[]);
-
-    for (path, expected) in [("/http", "timed out"), ("/grpc", "Timeout expired")] {
-        let error = orders.post(path, "http://stock/").await;
-        assert!(error.contains(expected), "{error}");
-    }
-}
-
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn service_that_waits_for_the_ensemble_is_live_and_handles_sigterm() {
     let (_listener, unreachable) = silent().await;
     let mut orders = Process::spawn(&unreachable.to_string(), "", &[]);
@@ -282,7 +280,7 @@ async fn service_that_waits_for_the_ensemble_is_live_and_handles_sigterm() {
     assert_eq!(orders.exit().await, Some(0));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn responses_close_their_connections_during_the_drain() {
     let (ensemble, _client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "quorate.drain: 1h", &[]);
@@ -296,7 +294,7 @@ async fn responses_close_their_connections_during_the_drain() {
     assert!(closes().await);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn signal_lets_a_started_migration_finish() {
     let (ensemble, client) = ensemble().await;
     let mut orders = Process::spawn(&ensemble.endpoint(1), "variant: migration", &[]);
@@ -311,7 +309,7 @@ async fn signal_lets_a_started_migration_finish() {
     assert!(orders.log().contains("changed the schema") && !orders.log().contains("service is listening"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn service_listens_on_every_loopback_address_by_default() {
     let (ensemble, _client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "server.address: ''", &[("POD_IP", "127.0.0.1")]);
@@ -326,7 +324,7 @@ async fn service_listens_on_every_loopback_address_by_default() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn pod_address_that_the_listener_does_not_cover_fails_the_start() {
     let (ensemble, _client) = ensemble().await;
     for (file, pod) in [("server.address: 0.0.0.0", "::1"), ("server.address: 127.0.0.1", "127.0.0.2")] {
@@ -338,7 +336,7 @@ async fn pod_address_that_the_listener_does_not_cover_fails_the_start() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn log_levels_follow_the_ensemble() {
     let (ensemble, client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "logging.level.root: off", &[]);
@@ -359,7 +357,7 @@ async fn log_levels_follow_the_ensemble() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn blocked_code_does_not_prevent_the_exit() {
     let (ensemble, _client) = ensemble().await;
     for (file, code) in [("variant: blocked-thread", 0), ("variant: blocked-wiring", 1)] {
@@ -372,7 +370,7 @@ async fn blocked_code_does_not_prevent_the_exit() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn service_starts_offline_from_its_cache() {
     let (ensemble, client) = ensemble().await;
     let (_listener, unreachable) = silent().await;
@@ -380,7 +378,7 @@ async fn service_starts_offline_from_its_cache() {
     let _registration = Registry::spring(&client).register(stock).await.unwrap();
     store(&client, "color", "blue").await;
     let cache = tempfile::tempdir().unwrap();
-    let file = format!("color: red\nquorate.cache-dir: {}", cache.path().display());
+    let file = format!("{PATIENT_CALLS}\ncolor: red\nquorate.cache-dir: {}", cache.path().display());
     let online = Process::spawn(&ensemble.endpoint(1), &file, &[]);
     online.ready().await;
 
@@ -391,7 +389,7 @@ async fn service_starts_offline_from_its_cache() {
     assert_eq!(offline.post("/http", "http://stock/").await, "stock");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn disabled_instance_stays_out_of_service_after_an_offline_start() {
     let (ensemble, client) = ensemble().await;
     let (_listener, unreachable) = silent().await;
@@ -421,7 +419,7 @@ async fn disabled_instance_stays_out_of_service_after_an_offline_start() {
     eventually("the removal of the saved override", async || !is_saved()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn service_starts_offline_from_its_defaults_after_one_wait() {
     let (_listener, unreachable) = silent().await;
     // A wait for each view would exceed the test's time limit.
@@ -433,7 +431,8 @@ async fn service_starts_offline_from_its_defaults_after_one_wait() {
     assert_eq!(orders.post("/setting", "color").await, "red");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
+#[ignore = "second tier: the service starts offline if a pause delays its first connection for 3 s"]
 async fn optional_import_skips_a_context_while_it_is_denied() {
     let (ensemble, client) = ensemble().await;
     store(&client, "color", "blue").await;
@@ -465,7 +464,8 @@ async fn optional_import_skips_a_context_while_it_is_denied() {
     eventually("the granted context", async || optional.post("/setting", "color").await == "blue").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
+#[ignore = "second tier: the service starts offline if a pause delays its first connection for 3 s"]
 async fn untrusted_server_is_not_an_outage() {
     let (listener, address) = silent().await;
     let ca = Authority::new("Acme").unwrap();
@@ -484,7 +484,7 @@ async fn untrusted_server_is_not_an_outage() {
     assert!(orders.logged("cannot read the settings from the ensemble").await.contains("certificate"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn spring_defaults_pass_and_doubtful_settings_warn() {
     let (_listener, unreachable) = silent().await;
     let ca = other_ca();
@@ -502,7 +502,7 @@ async fn spring_defaults_pass_and_doubtful_settings_warn() {
     orders.logged("is below one second").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn changes_that_would_fail_the_next_start_are_rejected() {
     let (ensemble, client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "quorate.on-overrun: ''", &[]);
@@ -527,7 +527,11 @@ fn other_ca() -> tempfile::NamedTempFile {
 }
 
 async fn ensemble() -> (TestEnsemble, Client) {
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    start_with_client(timeouts::ensemble(1)).await
+}
+
+async fn start_with_client(builder: TestEnsembleBuilder) -> (TestEnsemble, Client) {
+    let ensemble = builder.start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).connect().await.unwrap();
     (ensemble, client)
 }
@@ -555,7 +559,7 @@ async fn respond_with(text: &'static str) -> SocketAddr {
     address
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn worker_runs_without_a_port_or_a_registration() {
     let (ensemble, client) = ensemble().await;
     let mut worker = Process::spawn(&ensemble.endpoint(1), "", &[("SERVER_PORT", "-1")]);

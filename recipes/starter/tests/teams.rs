@@ -11,6 +11,7 @@ use quorate_sidecar::{Audit, Audited, BuildOptions, Running, Sidecar, testing::T
 use quorate_starter::{Boot, Hold, Result, Service, Starter};
 use quorate_testkit::{
     process::{self, Process},
+    timeouts,
     wait::eventually,
 };
 use tempfile::TempDir;
@@ -70,7 +71,7 @@ fn child_entry_point() -> ExitCode {
         .set("server.address", "127.0.0.1")
         .set("server.port", 0)
         .set("management.server.port", 0)
-        .set("quorate.session-timeout", "40s")
+        .set("quorate.session-timeout", format!("{}s", timeouts::SESSION.as_secs()))
         .set("quorate.drain", "0s")
         .set("quorate.jobs.report.every", "1s")
         .telemetry()
@@ -89,7 +90,7 @@ impl Teams {
     async fn start(mode: &str) -> Self {
         let directory = TempDir::new().unwrap();
         fs::write(directory.path().join("application.yml"), "spring.config.import: \"zookeeper:\"").unwrap();
-        let mut ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+        let mut ensemble = timeouts::ensemble(1).start().await.unwrap();
         ensemble.stop(1).await.unwrap();
         let mut audit = Audit::default();
         audit.what = Some(Audited::Access);
@@ -172,7 +173,7 @@ impl Teams {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn a_service_with_every_declaration_causes_no_denial() {
     for mode in ["trial", "on"] {
@@ -202,7 +203,7 @@ fn assert_denied<T, E: std::error::Error + Send + Sync + 'static>(what: &str, re
     assert!(error.contains("the access policy does not grant token:rival"), "{what}: {error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn another_team_can_neither_read_nor_change_nor_block_a_service() {
     let teams = Teams::start("on").await;

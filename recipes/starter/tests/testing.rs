@@ -14,7 +14,7 @@ use quorate_starter::{
     Boot, Live, Result, Service,
     testing::{TestError, TestService, TestServiceBuilder},
 };
-use quorate_testkit::wait::eventually;
+use quorate_testkit::{timeouts, wait::eventually};
 use serde::Deserialize;
 use tokio::process::Command;
 use tonic::service::Routes;
@@ -34,7 +34,7 @@ async fn shop(boot: Boot) -> Result<Service<Live<Settings>>> {
         .route("/limit", get(limit)))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn started_service_is_ready() -> Result<()> {
     let service = builder().start(shop).await?;
 
@@ -43,21 +43,21 @@ async fn started_service_is_ready() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn start_returns_the_error_of_the_wiring() {
     let error = builder().set("shop.limit", "many").start(shop).await.unwrap_err();
 
     assert!(matches!(error, TestError::Service(_)) && format!("{error:?}").contains("limit"), "{error:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn start_times_out_if_the_wiring_hangs() {
     let result = builder().ready_within(Duration::from_millis(200)).start(|_| pending::<Result<Service<()>>>()).await;
 
     assert!(matches!(result, Err(TestError::Timeout { .. })), "{result:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn start_names_the_check_that_does_not_pass() {
     async fn unhealthy(boot: Boot) -> Result<Service<()>> {
         Ok(boot.service(()).check("db", |()| pending::<io::Result<()>>()))
@@ -76,7 +76,7 @@ async fn start_names_the_check_that_does_not_pass() {
     panic!("the service never registered");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn set_waits_for_all_replicas_and_reports_a_rejection() -> Result<()> {
     let first = builder().start(shop).await?;
     let second = first.replica().start(shop).await?;
@@ -93,7 +93,7 @@ async fn set_waits_for_all_replicas_and_reports_a_rejection() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stubs_serve_http_and_grpc_before_the_wiring_runs() -> Result<()> {
     async fn caller(boot: Boot) -> Result<Service<()>> {
         let http = boot.http(["prices"]).await?;
@@ -109,7 +109,7 @@ async fn stubs_serve_http_and_grpc_before_the_wiring_runs() -> Result<()> {
     Ok(builder.start(caller).await?.stop().await?)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn run_job_returns_the_result_of_the_run() -> Result<()> {
     let service = builder().start(shop).await?;
     service.run_job("audit").await?;
@@ -121,7 +121,7 @@ async fn run_job_returns_the_result_of_the_run() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn expire_session_returns_with_a_new_session() -> Result<()> {
     let service = builder().start(shop).await?;
     let mutex = Mutex::new(service.client(), "/lock")?;
@@ -135,7 +135,7 @@ async fn expire_session_returns_with_a_new_session() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn namespace_is_private_and_is_deleted_with_its_last_replica() -> Result<()> {
     let (ensemble, root) = ensemble().await?;
     let before = root.children("/").await?.names;
@@ -156,14 +156,14 @@ async fn namespace_is_private_and_is_deleted_with_its_last_replica() -> Result<(
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn only_the_test_variable_selects_an_external_ensemble() -> Result<()> {
     let (ensemble, root) = ensemble().await?;
     let before = root.get("/").await?.stat;
 
     for (variable, is_used) in [("QUORATE_ENDPOINT", false), ("QUORATE_TEST_ENDPOINT", true)] {
-        let mut test = Command::new(std::env::current_exe()?);
-        test.args(["--exact", "testing::started_service_is_ready"]).env_remove("QUORATE_TEST_ENDPOINT");
+        let mut test = in_real_time("testing::started_service_is_ready")?;
+        test.env_remove("QUORATE_TEST_ENDPOINT");
         let output = test.env(variable, ensemble.endpoint(1)).output().await?;
         assert!(output.status.success(), "{output:?}");
 
@@ -177,7 +177,7 @@ async fn only_the_test_variable_selects_an_external_ensemble() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn live_value_in_the_state_rejects_an_edit_although_no_route_uses_it() -> Result<()> {
     async fn without_routes(boot: Boot) -> Result<Service<Live<u32>>> {
         Ok(boot.service(boot.config().live("shop.limit").await?))
@@ -191,7 +191,7 @@ async fn live_value_in_the_state_rejects_an_edit_although_no_route_uses_it() -> 
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn set_rejects_keys_that_would_have_no_effect() -> Result<()> {
     let service = builder().start(shop).await?;
 
@@ -203,7 +203,7 @@ async fn set_rejects_keys_that_would_have_no_effect() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn set_accepts_a_misspelled_key() -> Result<()> {
     let wiring =
         async |boot: Boot| -> Result<_> { Ok(boot.service(boot.config().live::<Option<u32>>("shop.limit").await?)) };
@@ -212,18 +212,18 @@ async fn set_accepts_a_misspelled_key() -> Result<()> {
     Ok(service.set("shop.limti", 4).await?)
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn set_warns_of_a_misspelled_key() -> Result<()> {
-    let arguments = ["--exact", "testing::set_accepts_a_misspelled_key", "--nocapture"];
+    let mut test = in_real_time("testing::set_accepts_a_misspelled_key")?;
 
-    let printed = String::from_utf8(Command::new(std::env::current_exe()?).args(arguments).output().await?.stderr)?;
+    let printed = String::from_utf8(test.output().await?.stderr)?;
 
     assert!(printed.contains("shop.limti: 1 unused; did you mean shop.limit?"), "{printed}");
     assert_eq!(printed.matches("not every replica").count(), 1, "{printed}");
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn other_formats_next_to_the_file_are_read() -> Result<()> {
     for other in ["application-prod.yaml", "application-prod.properties", "application.properties"] {
         let directory = tempfile::tempdir()?;
@@ -238,7 +238,7 @@ async fn other_formats_next_to_the_file_are_read() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn job_is_listed_once() {
     let service = builder().start(shop).await.unwrap();
 
@@ -249,7 +249,7 @@ async fn job_is_listed_once() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn task_is_listed_whatever_its_name() -> Result<()> {
     let service = builder().start(shop).await?;
     let _locks = quorate_recipes::Locks::new(service.client(), "/own")?.name("quorate.own");
@@ -268,17 +268,24 @@ fn without_job() -> TestServiceBuilder {
     TestService::builder().set("spring.application.name", "shop")
 }
 
+/// Builds a command that runs another test. A simulated test can reach no real server, and has no separate stderr.
+fn in_real_time(test: &str) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["--exact", "--nocapture", test]).env("QUORATE_TEST_CLOCK", "real");
+    Ok(command)
+}
+
 async fn limit(service: &TestService) -> Result<String> {
     Ok(service.http().get(service.url("/limit")).send().await?.text().await?)
 }
 
 async fn ensemble() -> Result<(TestEnsemble, Client)> {
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await?;
-    let client = Client::builder(ensemble.endpoints()).connect().await?;
+    let ensemble = timeouts::ensemble(1).start().await?;
+    let client = Client::builder(ensemble.endpoints()).session_timeout(timeouts::SESSION).connect().await?;
     Ok((ensemble, client))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_wait_follows_its_setting() {
     let (sender, declared) = tokio::sync::oneshot::channel();
     let wiring = |boot: Boot| async move {
@@ -295,7 +302,7 @@ async fn lock_wait_follows_its_setting() {
     assert!(matches!(result, Err(quorate_starter::LockError::Busy { waited, .. }) if waited.is_zero()), "{result:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn release_delay_of_locks_is_a_setting() {
     let (sender, declared) = tokio::sync::oneshot::channel();
     let wiring = |boot: Boot| async move {

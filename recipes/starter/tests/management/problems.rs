@@ -56,7 +56,7 @@ async fn start() -> TestService {
     TestService::builder().set("spring.application.name", "orders").start(wiring).await.unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn errors_panics_and_rejections_become_problems() {
     let service = start().await;
     let get = |path: &str| http().get(service.url(path));
@@ -88,7 +88,7 @@ async fn errors_panics_and_rejections_become_problems() {
     service.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deliberate_responses_are_unchanged() {
     let service = start().await;
 
@@ -98,7 +98,7 @@ async fn deliberate_responses_are_unchanged() {
     service.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grpc_panic_is_internal_and_an_unknown_service_is_unimplemented() {
     let service = start().await;
     let channel = Endpoint::from_shared(service.url("/")).unwrap().connect().await.unwrap();
@@ -117,7 +117,7 @@ async fn grpc_panic_is_internal_and_an_unknown_service_is_unimplemented() {
     service.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn busy_lock_is_409_and_interrupted_work_is_504() {
     let service = start().await;
     let client = service.client().clone();
@@ -132,7 +132,7 @@ async fn busy_lock_is_409_and_interrupted_work_is_504() {
     service.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_an_operation_without_effect_is_reported_as_retryable() {
     let timeout = |ambiguous| quorate::Error::Timeout { op: "secret", after: Duration::ZERO, ambiguous };
     let lost = || RecipeError::Lost { path: "/secret".into(), reason: quorate::LostReason::NodeDeleted };

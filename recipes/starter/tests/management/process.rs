@@ -1,6 +1,6 @@
 //! Runs a service in a child process, which has its own subscriber, environment and runtime.
 
-use std::{env, fs, io, process::ExitCode, time::Duration};
+use std::{env, fs, io, process::ExitCode};
 
 use quorate_sidecar::testing::{TestEnsemble, free_port};
 use quorate_starter::{
@@ -8,13 +8,13 @@ use quorate_starter::{
     axum::{extract::State, routing::get},
     recipes::calls::Grpc,
 };
-use quorate_testkit::{process, wait::eventually};
+use quorate_testkit::{process, timeouts, wait::eventually};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tempfile::NamedTempFile;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 pub(super) async fn ensemble() -> TestEnsemble {
-    TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap()
+    timeouts::ensemble(1).start().await.unwrap()
 }
 
 pub(super) struct Process {
@@ -90,6 +90,7 @@ fn child_entry_point() -> ExitCode {
     let starter = Starter::new()
         .set("server.address", "127.0.0.1")
         .set("management.server.address", "127.0.0.1")
+        .set("quorate.session-timeout", format!("{}s", timeouts::SESSION.as_secs()))
         .set("quorate.drain", "0s")
         .telemetry();
     match name.as_str() {

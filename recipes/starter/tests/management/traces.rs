@@ -35,7 +35,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, endpoint)
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn one_trace_continues_through_the_lock_to_the_called_service() {
     let ensemble = ensemble().await;
     let collector = Collector::default();
@@ -74,7 +74,7 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn client_span_has_an_error_status_as_its_type_and_the_resource_is_decoded() {
     let ensemble = ensemble().await;
     let collector = Collector::default();
@@ -96,7 +96,7 @@ async fn client_span_has_an_error_status_as_its_type_and_the_resource_is_decoded
     assert_eq!((attribute(batch, "team=name"), attribute(batch, "share")), (Some("a,b c+d"), Some("100%")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn failed_request_is_exported_over_mutual_tls_and_logged_with_its_trace_id() {
     let ensemble = ensemble().await;
     let collector = Collector::default();
@@ -131,7 +131,7 @@ async fn failed_request_is_exported_over_mutual_tls_and_logged_with_its_trace_id
     assert!(log.contains(&format!("trace_id={:032x}", u128::from_be_bytes(span.trace_id.try_into().unwrap()))));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn silent_collector_does_not_prevent_the_exit() {
     let ensemble = ensemble().await;
     let (_silent, endpoint) = listen().await;
@@ -144,7 +144,7 @@ async fn silent_collector_does_not_prevent_the_exit() {
     assert!(stock.stop().await.contains("failed to export the last spans"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn unsupported_telemetry_setting_is_named_in_a_warning() {
     let ensemble = ensemble().await;
     let endpoint = Collector::default().serve_http().await;
@@ -169,7 +169,7 @@ async fn unsupported_telemetry_setting_is_named_in_a_warning() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn signal_that_is_not_exported_is_named_in_a_warning() {
     let ensemble = ensemble().await;
     let endpoint = Collector::default().serve_http().await;
@@ -192,7 +192,7 @@ async fn signal_that_is_not_exported_is_named_in_a_warning() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn exported_status_code_is_an_integer() {
     let ensemble = ensemble().await;
     let (listener, endpoint) = listen().await;
@@ -212,7 +212,7 @@ async fn exported_status_code_is_an_integer() {
     assert!(bodies.try_recv().unwrap().windows(expected.len()).any(|window| window == expected));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn invalid_log_level_fails_the_startup_and_is_named() {
     let ensemble = ensemble().await;
     for variable in [("LOGGING_LEVEL_ROOT", "loud"), ("RUST_LOG", "orders=loud")] {
@@ -220,7 +220,7 @@ async fn invalid_log_level_fails_the_startup_and_is_named() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn trace_continues_through_a_service_that_does_not_export() {
     let ensemble = ensemble().await;
     let collector = Collector::default();
@@ -237,7 +237,7 @@ async fn trace_continues_through_a_service_that_does_not_export() {
     assert_eq!((span.trace_id, span.parent_span_id), (vec![0xab; 16], vec![0xcd; 8]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn metrics_are_exported_with_the_requested_compression() {
     let ensemble = ensemble().await;
     for (compression, expected) in [("none", &b"http.server.request.duration"[..]), ("GZIP", b"\x1f\x8b\x08")] {
@@ -257,7 +257,7 @@ async fn metrics_are_exported_with_the_requested_compression() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn structured_logs_have_the_trace_id() {
     let ensemble = ensemble().await;
     for (format, level) in [("ecs", "/log/level"), ("logstash", "/level")] {
@@ -276,7 +276,7 @@ async fn structured_logs_have_the_trace_id() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn fatal_error_is_structured_at_any_log_level() {
     let ensemble = ensemble().await;
     for level in ["info", "off"] {

@@ -34,7 +34,7 @@ async fn wiring(boot: Boot) -> Result<Service> {
     Ok(service.grpc(HealthServer::new(Orders(boot.roles()))))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn own_status_becomes_a_refusal_that_the_caller_follows() {
     let leader = TestService::builder().set("spring.application.name", "orders").start(wiring).await.unwrap();
     let follower = leader.replica().start(wiring).await.unwrap();

@@ -12,7 +12,11 @@ use axum::{
     routing::post,
 };
 use quorate_recipes::task::describe;
-use quorate_starter::{Boot, Locks, Problem, Result, RoleError, Roles, Service, testing::TestService};
+use quorate_starter::{
+    Boot, Locks, Problem, Result, RoleError, Roles, Service,
+    testing::{TestService, TestServiceBuilder},
+};
+use quorate_testkit::wait::{eventually, soon};
 
 use super::idle;
 
@@ -74,21 +78,23 @@ async fn handle(State(Orders { roles, locks, handled }): State<Orders>, Path(var
     }
 }
 
+async fn start(builder: TestServiceBuilder, handled: &Arc<AtomicUsize>) -> TestService {
+    let handled = handled.clone();
+    let wiring = async move |boot: Boot| -> Result<Service<Orders>> {
+        Ok(boot
+            .service(Orders { roles: boot.roles(), locks: boot.locks("orders")?, handled })
+            .leader("relay", async |_, hold| idle(&hold).await)
+            .route("/plain/{variant}", post(handle))
+            .route("/forwarded/{variant}", boot.forwarding().await?.route(post(handle))))
+    };
+    builder.set("spring.application.name", "orders").start(wiring).await.unwrap()
+}
+
 /// Returns the leader, a follower and their count of handled requests.
 async fn replicas() -> (TestService, TestService, Arc<AtomicUsize>) {
-    let handled = Arc::<AtomicUsize>::default();
-    let wiring = || {
-        let handled = handled.clone();
-        async move |boot: Boot| -> Result<Service<Orders>> {
-            Ok(boot
-                .service(Orders { roles: boot.roles(), locks: boot.locks("orders")?, handled })
-                .leader("relay", async |_, hold| idle(&hold).await)
-                .route("/plain/{variant}", post(handle))
-                .route("/forwarded/{variant}", boot.forwarding().await?.route(post(handle))))
-        }
-    };
-    let leader = TestService::builder().set("spring.application.name", "orders").start(wiring()).await.unwrap();
-    let follower = leader.replica().start(wiring()).await.unwrap();
+    let handled = Arc::default();
+    let leader = start(TestService::builder(), &handled).await;
+    let follower = start(leader.replica(), &handled).await;
     (leader, follower, handled)
 }
 
@@ -99,7 +105,7 @@ async fn send(replica: &TestService, path: &str) -> (u16, Option<String>, bool) 
     (response.status().as_u16(), code, response.headers().contains_key(RoleError::HEADER))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn refusal_does_not_depend_on_the_error_type() {
     let (_leader, follower, _) = replicas().await;
 
@@ -111,7 +117,7 @@ async fn refusal_does_not_depend_on_the_error_type() {
     assert_eq!(send(&follower, "/forwarded/grpc").await, (200, None, false));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn handler_that_recovers_from_a_refusal_keeps_its_response() {
     let (_leader, follower, handled) = replicas().await;
 
@@ -119,7 +125,7 @@ async fn handler_that_recovers_from_a_refusal_keeps_its_response() {
     assert_eq!(handled.load(Relaxed), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn request_that_has_worked_under_a_role_or_a_lock_is_never_refused() {
     let (leader, _follower, handled) = replicas().await;
 
@@ -139,4 +145,20 @@ async fn request_that_has_worked_under_a_role_or_a_lock_is_never_refused() {
             assert_eq!((response, handled.swap(0, Relaxed)), ((status, code.clone(), false), 1), "{route}/{variant}");
         }
     }
+}
+
+#[quorate_testkit::test]
+async fn replica_that_shuts_down_stops_waiting_for_a_holder_in_time_to_respond() {
+    const REGISTER: &str = "spring.cloud.zookeeper.discovery.register";
+    let handled = Arc::default();
+    let hidden = start(TestService::builder().set(REGISTER, false), &handled).await;
+    let builder = hidden.replica().set(REGISTER, true).set("spring.lifecycle.timeout-per-shutdown-phase", "6s");
+    let replica = start(builder, &handled).await;
+    let request = tokio::spawn(replica.http().post(replica.url("/forwarded/anyhow")).send());
+    eventually("the request", async || handled.load(Relaxed) > 0).await;
+
+    replica.stop().await.unwrap();
+
+    let response = soon("the response", request).await.unwrap().unwrap().text().await.unwrap();
+    assert!(response.contains(r#""status":503"#), "{response}");
 }

@@ -17,7 +17,7 @@ async fn wiring(boot: Boot) -> Result<Service> {
         .partitions("shards", 0..16, async |(), hold| idle(&hold).await))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stub_responds_to_a_call_for_any_role() {
     let builder = TestService::builder().set("spring.application.name", "shop");
     let builder = builder.stub("orders", Router::new().route("/flush", post("flushed")));
@@ -29,7 +29,7 @@ async fn stub_responds_to_a_call_for_any_role() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn single_replica_holds_its_roles_when_it_has_started() {
     let service = TestService::builder().set("spring.application.name", "orders").start(wiring).await.unwrap();
     let roles = Roles::of(service.client());
@@ -40,7 +40,7 @@ async fn single_replica_holds_its_roles_when_it_has_started() {
     futures_util::future::try_join_all(work).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn start_does_not_wait_for_a_role_that_others_compete_for() {
     let builder = TestService::builder().set("spring.application.name", "orders");
     let first = builder.ready_within(PATIENCE + Duration::from_secs(10)).start(wiring).await.unwrap();

@@ -70,7 +70,7 @@ async fn token(client: &Client) -> u64 {
     Mutex::new(client, "/lock").unwrap().lock().await.unwrap().token().get()
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn second_replica_shares_the_member_and_takes_it_over() {
     let machine = Machine::new();
     let mut first = machine.spawn(&[]);
@@ -93,7 +93,7 @@ async fn second_replica_shares_the_member_and_takes_it_over() {
     assert!(!second.log().contains("session lost"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: idles for several takeover intervals"]
 async fn replica_logs_nothing_while_another_has_the_member() {
     let machine = Machine::new();
@@ -109,7 +109,7 @@ async fn replica_logs_nothing_while_another_has_the_member() {
     assert_eq!(failed_starts(), before);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn production_is_refused_unless_the_mode_is_forced() {
     let machine = Machine::new();
     let kubernetes = ("KUBERNETES_SERVICE_HOST", "192.0.2.1");
@@ -124,7 +124,7 @@ async fn production_is_refused_unless_the_mode_is_forced() {
     serving(&machine.spawn(&[kubernetes, ("QUORATE_MEMBER_DEV", "force")])).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn killed_service_is_replaced_without_a_session_timeout_or_a_crash_delay() {
     let machine = Machine::new();
@@ -150,7 +150,7 @@ async fn killed_service_is_replaced_without_a_session_timeout_or_a_crash_delay()
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn restart_of_the_member_keeps_settings_and_running_sessions_and_tokens_never_go_back() {
     let machine = Machine::new();
@@ -181,7 +181,7 @@ async fn restart_of_the_member_keeps_settings_and_running_sessions_and_tokens_ne
     assert!(first < second && second < third, "{first} {second} {third}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn real_server_is_neither_used_nor_replaced_while_it_is_down() {
     let machine = Machine::new();
     let server = machine.real_server().await;
@@ -199,7 +199,7 @@ async fn real_server_is_neither_used_nor_replaced_while_it_is_down() {
     serving(&machine.spawn(&[])).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn clients_do_not_move_between_a_real_ensemble_and_a_development_one() {
     let is_refused = async |client: &Client| {
         let error = client.ready(Duration::from_millis(100)).await.err();

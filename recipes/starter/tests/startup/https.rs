@@ -44,7 +44,7 @@ pub(super) fn caller_settings(directory: &TempDir) -> String {
     format!("quorate.calls.tls: {{ ca: {at}/ca, cert: {at}/cert, key: {at}/key }}")
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn service_is_called_over_mutual_tls() {
     let (ensemble, client) = ensemble().await;
     let directory = TempDir::new().unwrap();
@@ -57,7 +57,7 @@ async fn service_is_called_over_mutual_tls() {
     let only_ca = format!("quorate.calls.tls.ca: {}/ca", directory.path().display());
     let anonymous = Process::spawn(&ensemble.endpoint(1), &only_ca, &[]);
 
-    assert!(orders.post("/grpc", "").await.starts_with("Ok("));
+    assert!(orders.post("/patient-grpc", "").await.starts_with("Ok("));
     let response = orders.post("/http", "http://stock/peer").await;
     let expected =
         if cfg!(feature = "https") { "127.0.0.1" } else { "cannot call over TLS; enable the `https` feature" };
@@ -66,7 +66,7 @@ async fn service_is_called_over_mutual_tls() {
     stock.logged("TLS handshake with a caller failed").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn server_and_callers_reload_their_certificates() {
     let (ensemble, _client) = ensemble().await;
     let directory = TempDir::new().unwrap();
@@ -88,7 +88,7 @@ async fn server_and_callers_reload_their_certificates() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn grpc_exporter_reloads_its_certificates() {
     let (ensemble, _client) = ensemble().await;
     let directory = TempDir::new().unwrap();
@@ -115,7 +115,7 @@ async fn grpc_exporter_reloads_its_certificates() {
     eventually("an export", async || read().await.contains("UNIMPLEMENTED")).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn exporter_reaches_an_https_collector_or_names_the_feature() {
     let (ensemble, _client) = ensemble().await;
     let directory = TempDir::new().unwrap();
@@ -140,7 +140,7 @@ async fn exporter_reaches_an_https_collector_or_names_the_feature() {
     assert_eq!(orders.exit().await, Some(0));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn encrypted_key_fails_the_start_with_a_hint_that_applies() {
     let (ensemble, _client) = ensemble().await;
     let directory = TempDir::new().unwrap();

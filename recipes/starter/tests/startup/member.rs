@@ -158,7 +158,7 @@ async fn kill(replica: &mut Process) {
     replica.exit().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn host_name_selects_the_member_and_its_fatal_error_has_the_servers_exit_code() {
     let file = format!(
         "quorate.member: {{ ensemble: '7=localhost:{}', client-addr: '127.0.0.1:{}', data-dir: data, tls-authority: missing.pem }}",
@@ -174,7 +174,7 @@ async fn host_name_selects_the_member_and_its_fatal_error_has_the_servers_exit_c
     client.logged("running as a client").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: restarts and kills four processes"]
 async fn replicas_with_members_keep_their_guarantees_through_restarts_and_faults() {
     let group = Replicas::new();
@@ -235,7 +235,7 @@ async fn replicas_with_members_keep_their_guarantees_through_restarts_and_faults
     assert_eq!(BTreeSet::from_iter(&journal["job"]).len(), journal["job"].len(), "a due time ran twice");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
     // Six members can stall a busy machine for longer than the default.
@@ -283,7 +283,7 @@ async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn members_outlive_a_failed_start_and_the_replicas_recover_when_the_setting_is_corrected() {
     let group = Replicas::new();
@@ -316,7 +316,7 @@ async fn members_outlive_a_failed_start_and_the_replicas_recover_when_the_settin
     replicas[2].exit().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: waits for the interval between starts"]
 async fn failed_migration_is_retried_without_a_change_of_the_settings() {
     let group = Replicas { listed: 1, ..Replicas::new() };
@@ -338,7 +338,7 @@ async fn failed_migration_is_retried_without_a_change_of_the_settings() {
     serving(&replica).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: waits for a repeated warning"]
 async fn replica_that_waits_for_a_bootstrap_is_not_ready() {
     let group = Replicas::new();
@@ -349,7 +349,7 @@ async fn replica_that_waits_for_a_bootstrap_is_not_ready() {
     assert_eq!((replica.probe("/readyz").await, replica.probe("/livez").await), (503, 200));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn voter_that_drops_out_of_the_list_does_not_serve_until_it_is_removed() {
     let mut group = Replicas::new();
@@ -372,7 +372,7 @@ async fn voter_that_drops_out_of_the_list_does_not_serve_until_it_is_removed() {
     serving(&group.spawn(2)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn added_and_moved_replicas_name_the_missing_command_and_serve_after_it() {
     let mut group = Replicas::new();
@@ -393,7 +393,7 @@ async fn added_and_moved_replicas_name_the_missing_command_and_serve_after_it() 
     serving(&third).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn own_member_sees_the_certificate_of_the_service_and_can_reject_plaintext() {
     let directory = TempDir::new().unwrap();
     let ca = Authority::new("Acme").unwrap();
@@ -431,7 +431,9 @@ async fn own_member_sees_the_certificate_of_the_service_and_can_reject_plaintext
 
         assert_eq!(replica.post("/identity", "").await, "x509:CN=orders", "{tls}");
         let log = replica.log();
-        let is_expected = |line: &&str| line.contains("only one voter") || line.contains("consume");
+        // The last one reports a paused or overloaded host.
+        let expected = ["only one voter", "consume", "this server is slowed down"];
+        let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
         let warnings: Vec<_> = log.lines().filter(|line| line.contains("WARN") && !is_expected(line)).collect();
         assert_eq!(warnings, [""; 0], "{tls}");
         let plaintext = quorate::Admin::new(format!("http://{client}")).unwrap().status().await;

@@ -10,8 +10,8 @@ use futures_util::StreamExt;
 use quorate_recipes::{calls::Grpc, task::describe};
 use quorate_starter::{Boot, Hold, HttpClient, Result, Service, Starter};
 use quorate_testkit::{
-    process,
-    wait::{eventually, soon},
+    process, timeouts,
+    wait::{PATIENCE, eventually, soon},
 };
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -125,7 +125,7 @@ fn child_entry_point() -> ExitCode {
         .set("server.port", 0)
         .set("management.server.port", 0)
         .set("quorate.endpoint", endpoint)
-        .set("quorate.session-timeout", "40s")
+        .set("quorate.session-timeout", format!("{}s", timeouts::SESSION.as_secs()))
         .set("quorate.drain", "0s")
         .telemetry();
     if env::var_os("CHILD_FORWARDS").is_some() {
@@ -157,6 +157,7 @@ async fn orders(boot: Boot) -> anyhow::Result<Service<Orders>> {
         .route("/identity", post(identity))
         .route("/http", post(call_http))
         .route("/grpc", post(call_grpc))
+        .route("/patient-grpc", post(call_grpc_patiently))
         .grpc(tonic_health::server::health_reporter().1);
     match boot.config().get::<Option<String>>("variant")?.as_deref() {
         Some("same-name") => return Ok(service.leader("Relay", |_, _| pending::<Result<()>>())),
@@ -223,4 +224,10 @@ async fn call_http(State(orders): State<Orders>, url: String) -> String {
 
 async fn call_grpc(State(orders): State<Orders>) -> String {
     format!("{:?}", HealthClient::new(orders.stock).check(HealthCheckRequest::default()).await)
+}
+
+/// Connects again after a connect timeout. The setting for that would also delay the HTTP calls that are meant to fail.
+async fn call_grpc_patiently(State(mut orders): State<Orders>) -> String {
+    orders.stock = orders.stock.wait_up_to(PATIENCE);
+    call_grpc(State(orders)).await
 }

@@ -10,7 +10,7 @@ use quorate_testkit::wait::{PATIENCE, eventually};
 
 use super::{ensemble, process::Process, store};
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn each_of_springs_sources_overrides_the_base_file() {
     let (ensemble, _client) = ensemble().await;
@@ -36,7 +36,7 @@ async fn each_of_springs_sources_overrides_the_base_file() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn secrets_are_literal_and_json_overrides_variables() {
     let (ensemble, _client) = ensemble().await;
     let files = [
@@ -61,7 +61,7 @@ async fn secrets_are_literal_and_json_overrides_variables() {
     assert!(orders.logged("Maven property").await.contains("application.yml:4"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn secrets_that_cannot_be_read_as_text_are_named() {
     let (ensemble, _client) = ensemble().await;
     let secrets = tempfile::tempdir().unwrap();
@@ -75,7 +75,7 @@ async fn secrets_that_cannot_be_read_as_text_are_named() {
     assert!(warning.contains("latin1") && warning.contains("dangling"), "{warning}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn unresolved_placeholder_can_stay_literal() {
     let (ensemble, _client) = ensemble().await;
 
@@ -84,7 +84,7 @@ async fn unresolved_placeholder_can_stay_literal() {
     assert_eq!(orders.post("/setting", "template").await, "${name}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn import_of_the_ensemble_places_its_contexts_as_spring_does() {
     let (ensemble, client) = ensemble().await;
     let base = "spring.config.import: 'zookeeper:'\nc: base\n\
@@ -104,7 +104,7 @@ async fn import_of_the_ensemble_places_its_contexts_as_spring_does() {
     eventually("the report", async || effect(&client, "/settings", "b").await == Some(Effect::Overridden)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn file_that_two_locations_name_has_the_higher_precedence() {
     let (ensemble, _client) = ensemble().await;
     let files = [("application.yml", "a: twice"), ("config/application.yml", "a: once")];
@@ -115,7 +115,7 @@ async fn file_that_two_locations_name_has_the_higher_precedence() {
     assert_eq!(orders.post("/setting", "a").await, "twice");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn file_of_a_profile_cannot_move_contexts_that_are_already_imported() {
     let (ensemble, client) = ensemble().await;
     let files = [
@@ -130,7 +130,7 @@ async fn file_of_a_profile_cannot_move_contexts_that_are_already_imported() {
     assert!(orders.logged("ignores these Spring settings").await.contains("config.root in application-default.yml"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn each_switch_keeps_a_ready_service_unregistered() {
     let (ensemble, client) = ensemble().await;
@@ -150,7 +150,7 @@ async fn each_switch_keeps_a_ready_service_unregistered() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn instance_starts_with_its_initial_status_until_an_operator_enables_it() {
     let (ensemble, client) = ensemble().await;
     let file = "spring.cloud.zookeeper.discovery:\n  root: apps\n  initial-status: OUT_OF_SERVICE\n  \
@@ -170,7 +170,7 @@ async fn instance_starts_with_its_initial_status_until_an_operator_enables_it() 
     view.wait_for(1, PATIENCE).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn initial_status_in_the_ensemble_replaces_that_of_the_file_for_its_profile() {
     const KEY: &str = "spring.cloud.zookeeper.discovery.initial-status";
     let (ensemble, client) = ensemble().await;
@@ -184,7 +184,7 @@ async fn initial_status_in_the_ensemble_replaces_that_of_the_file_for_its_profil
     green.ready().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn weekday_in_the_style_of_quartz_logs_a_warning() {
     let (ensemble, _client) = ensemble().await;
 
@@ -193,7 +193,7 @@ async fn weekday_in_the_style_of_quartz_logs_a_warning() {
     assert!(orders.logged("one day later").await.contains("means TUE, but MON in Quartz"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn one_warning_names_all_ignored_keys() {
     let (ensemble, _client) = ensemble().await;
     let file = "server: { compression.enabled: true, ssl: { enabled: false, key-store-password: hunter2 } }\n\
@@ -220,7 +220,7 @@ async fn one_warning_names_all_ignored_keys() {
     assert!(orders.log().matches("ignores these").count() == 1 && !orders.log().contains("hunter2"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn changed_startup_key_is_reported_as_needing_a_restart() {
     let (ensemble, client) = ensemble().await;
     let orders = Process::spawn(&ensemble.endpoint(1), "", &[]);

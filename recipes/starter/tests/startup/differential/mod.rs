@@ -26,7 +26,7 @@ const SEEDS: Range<u64> = 0..120;
 /// The `profiles`, the `registration` and each value, or only `failed`.
 type Outcome = BTreeMap<String, String>;
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 #[ignore = "slow: .ci/slow spring"]
 async fn starter_resolves_and_registers_as_spring_boot_does() {
     let (ensemble, client) = ensemble().await;
@@ -67,7 +67,7 @@ async fn starter_resolves_and_registers_as_spring_boot_does() {
 }
 
 /// The comparison with Spring checks that it starts with each of these too, and with the same values.
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn optional_import_does_not_fail_the_start() {
     let (ensemble, _client) = ensemble().await;

@@ -28,7 +28,7 @@ use tokio_tungstenite::{
     tungstenite::{Message, protocol::Role},
 };
 
-use super::{address, follower, leader};
+use super::{IMPATIENT, address, follower, leader};
 use crate::startup::{Process, ensemble, https};
 
 const MIB: usize = 1024 * 1024;
@@ -42,10 +42,14 @@ struct Replicas {
 }
 
 impl Replicas {
-    async fn start(uses_tls: bool) -> Self {
+    async fn start() -> Self {
+        Self::with("", false).await
+    }
+
+    async fn with(settings: &str, uses_tls: bool) -> Self {
         let (ensemble, client) = ensemble().await;
         let files = TempDir::new().unwrap();
-        let mut settings = "quorate.calls.orders.timeout: 1s\n".to_owned();
+        let mut settings = format!("{settings}\n");
         let mut certificates = None;
         if uses_tls {
             https::issue(&files);
@@ -288,7 +292,8 @@ async fn compare_raw_requests(replicas: &Replicas) {
 }
 
 async fn compare(uses_tls: bool) {
-    let replicas = Replicas::start(uses_tls).await;
+    // The slow requests and responses outlast this timeout, which must limit only the wait for a holder.
+    let replicas = Replicas::with(IMPATIENT, uses_tls).await;
     tokio::join!(compare_requests(&replicas, false), compare_requests(&replicas, true));
     compare_raw_requests(&replicas).await;
     for replica in [&replicas.holder, &replicas.follower] {
@@ -302,21 +307,21 @@ async fn compare(uses_tls: bool) {
     replicas.follower.logged("response of the holder broke off").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn forwarded_requests_have_the_same_results_as_direct_ones() {
     compare(false).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn forwarded_requests_have_the_same_results_over_mutual_tls() {
     compare(true).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn websocket_over_http2_is_forwarded() {
-    let replicas = Replicas::start(false).await;
+    let replicas = Replicas::start().await;
     let mut request = Request::connect("/socket").body(Body::empty()).unwrap();
     request.extensions_mut().insert(hyper::ext::Protocol::from_static("websocket"));
 
@@ -326,10 +331,10 @@ async fn websocket_over_http2_is_forwarded() {
     check_socket(WebSocketStream::from_raw_socket(stream, Role::Client, None).await).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn stalled_downloads_do_not_block_the_other_streams_of_a_connection() {
-    let replicas = Replicas::start(false).await;
+    let replicas = Replicas::start().await;
     let mut caller = replicas.caller(&replicas.follower, true).await;
     let mut stalled = Vec::new();
     for _ in 0..8 {
@@ -339,9 +344,9 @@ async fn stalled_downloads_do_not_block_the_other_streams_of_a_connection() {
     assert!(caller.observe(get("/download")).await.ends_with("8388608 bytes"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn forwarding_follows_the_rules_for_an_intermediary() {
-    let replicas = Replicas::start(false).await;
+    let replicas = Replicas::start().await;
     let send = async |line: &str, headers: &str| {
         let request = format!("{line} HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n{headers}\r\n");
         replicas.raw(&replicas.follower, &[&request]).await
@@ -365,10 +370,10 @@ async fn forwarding_follows_the_rules_for_an_intermediary() {
     assert!(send("GET /echo/a", "max-forwards: 0\r\n").await.contains("max-forwards: \"0\""));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn body_that_was_read_beyond_the_limit_is_refused_and_not_truncated() {
-    let replicas = Replicas::start(false).await;
+    let replicas = Replicas::start().await;
     let mut caller = replicas.caller(&replicas.follower, false).await;
 
     let within = caller.observe(post("/drained", pattern(15 * MIB))).await;
@@ -381,9 +386,9 @@ async fn body_that_was_read_beyond_the_limit_is_refused_and_not_truncated() {
 
 /// Linux has all of 127.0.0.0/8 on its loopback interface.
 #[cfg(target_os = "linux")]
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn handler_learns_the_callers_address_which_the_caller_cannot_choose() {
-    let replicas = Replicas::start(false).await;
+    let replicas = Replicas::start().await;
     let forged = "quorate-forwarded: 203.0.113.7:1\r\n";
 
     for (replica, header) in [(&replicas.holder, ""), (&replicas.follower, ""), (&replicas.holder, forged)] {

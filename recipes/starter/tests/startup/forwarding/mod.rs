@@ -6,6 +6,7 @@ pub(super) mod service;
 use std::{
     collections::BTreeSet,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
 };
 
 use futures_util::future::join_all;
@@ -13,11 +14,15 @@ use parking_lot::Mutex;
 use quorate::Client;
 use quorate_recipes::Discovery;
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::eventually;
+use quorate_starter::testing::TestService;
+use quorate_testkit::{
+    timeouts,
+    wait::{eventually, soon},
+};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Process, ensemble, http, https};
+use super::{Process, ensemble, http, https, start_with_client};
 
 async fn follower(ensemble: &TestEnsemble, settings: &str) -> Process {
     let replica = Process::spawn(&ensemble.endpoint(1), settings, &[("CHILD_FORWARDS", "1")]);
@@ -36,7 +41,7 @@ async fn address(replica: &Process) -> String {
     replica.url("service is listening", "").await.replace("http://", "")
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn rolling_restart_fails_no_slow_request_and_runs_none_twice() {
     let (ensemble, client) = ensemble().await;
@@ -79,7 +84,7 @@ async fn rolling_restart_fails_no_slow_request_and_runs_none_twice() {
     assert_eq!((started.len(), BTreeSet::from_iter(&started).len()), (sent.load(Relaxed), sent.load(Relaxed)));
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn default_wait_outlasts_the_expiry_of_a_crashed_leader_but_a_set_timeout_does_not() {
     let (ensemble, client) = ensemble().await;
@@ -103,10 +108,11 @@ async fn default_wait_outlasts_the_expiry_of_a_crashed_leader_but_a_set_timeout_
     assert!(not_forwarded.contains(r#""status":503"#), "{not_forwarded}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn request_to_a_paused_holder_fails_when_its_session_has_expired() {
-    let (ensemble, client) = ensemble().await;
+    // A session lasts at least two ticks.
+    let (ensemble, client) = start_with_client(timeouts::ensemble(1).tick(Duration::from_secs(2))).await;
     let paused = leader(&ensemble, &client, "quorate.session-timeout: 4s").await;
     let replicas = [follower(&ensemble, "").await, follower(&ensemble, "").await];
     let pause = async {
@@ -119,23 +125,7 @@ async fn request_to_a_paused_holder_fails_when_its_session_has_expired() {
     assert!(response.contains(r#""status":502"#), "{response}");
 }
 
-#[tokio::test]
-async fn replica_that_shuts_down_stops_waiting_for_a_holder_in_time_to_respond() {
-    let (ensemble, _client) = ensemble().await;
-    let hidden = follower(&ensemble, "spring.cloud.zookeeper.discovery.register: false").await;
-    hidden.logged("relay is running").await;
-    let replica = follower(&ensemble, "spring.lifecycle.timeout-per-shutdown-phase: 6s").await;
-    let stop = async {
-        replica.logged("received /buffered").await;
-        replica.signal(Signal::TERM);
-    };
-
-    let (response, ()) = tokio::join!(replica.post("/buffered", ""), stop);
-
-    assert!(response.contains(r#""status":503"#), "{response}");
-}
-
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn connection_limit_leaves_a_descriptor_for_each_forwarded_connection() {
     let (ensemble, client) = ensemble().await;
@@ -151,7 +141,8 @@ async fn connection_limit_leaves_a_descriptor_for_each_forwarded_connection() {
 
 const IMPATIENT: &str = "quorate.calls.orders.timeout: 1s";
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
+#[ignore = "second tier: a pause during a TLS handshake turns the error into a timeout"]
 async fn error_names_a_failure_of_tls() {
     let (ensemble, client) = ensemble().await;
     let [own, other] = [(); 2].map(|()| TempDir::new().unwrap());
@@ -169,23 +160,27 @@ async fn error_names_a_failure_of_tls() {
     assert!(forwarded.contains("certificate") && !forwarded.contains("check the name"), "{forwarded}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn error_distinguishes_an_unregistered_leader_from_a_wrong_name() {
-    let (ensemble, _client) = ensemble().await;
-    let unregistered = format!("{IMPATIENT}\nspring.cloud.zookeeper.discovery.register: false");
-    let leader = follower(&ensemble, &unregistered).await;
-    leader.logged("relay is running").await;
-    let alone = leader.post("/call", "relay").await;
-    let caller = follower(&ensemble, IMPATIENT).await;
+    const REGISTER: &str = "spring.cloud.zookeeper.discovery.register";
+    let call = async |replica: &TestService, role: &'static str| {
+        let request = replica.http().post(replica.url("/call")).body(role);
+        soon(role, request.send()).await.unwrap().text().await.unwrap()
+    };
+    let builder = TestService::builder().set("spring.application.name", "orders");
+    let builder = builder.set("quorate.calls.orders.timeout", "1s");
+    let leader = builder.set(REGISTER, false).start(service::wiring).await.unwrap();
+    let alone = call(&leader, "relay").await;
+    let caller = leader.replica().set(REGISTER, true).start(service::wiring).await.unwrap();
 
-    let (hidden, misspelled) = tokio::join!(caller.post("/call", "relay"), caller.post("/call", "relai"));
+    let (hidden, misspelled) = tokio::join!(call(&caller, "relay"), call(&caller, "relai"));
 
     assert!(alone.contains("no instance is registered"), "{alone}");
     assert!(hidden.contains("is not registered") && !hidden.contains("check the name"), "{hidden}");
     assert!(misspelled.contains("check the name"), "{misspelled}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn error_names_a_lost_quorum() {
     let mut ensemble = TestEnsemble::start(3).await.unwrap();
