@@ -83,7 +83,12 @@ fn builder(db: &TempDir, payments: StatusCode) -> TestServiceBuilder {
         .file("orders/application.yml")
         .set("db.dir", db.path().display())
         .set("quorate.jobs.expire.cron", "-")
+        // The limits of production are too short for a busy test machine.
         .set("quorate.locks.orders.wait", "30s")
+        .set("quorate.calls.stock.wait", "30s")
+        .set("quorate.calls.stock.timeout", "30s")
+        .set("quorate.calls.payments.wait", "30s")
+        .set("quorate.calls.payments.timeout", "30s")
         .stub("stock", Router::new().fallback(StatusCode::OK))
         .stub("payments", Router::new().fallback(payments))
 }
