@@ -77,6 +77,12 @@ fn pid_in(path: &Path) -> Pid {
 
 const TERM: &[&str] = &["--grace-ms", "500", "--on-loss", "term"];
 
+/// A grace period that outlasts any test.
+const LONG_GRACE: &[&str] = &["--grace-ms", "3600000", "--on-loss", "term"];
+
+/// A deadline that leaves room for [`LONG_GRACE`].
+const LONG_HELD_MS: u64 = 7_200_000;
+
 #[test]
 fn watchdog_exits_with_the_commands_exit_code() {
     let mut watchdog = watchdog(TERM, 60_000, "exit 7");
@@ -105,7 +111,7 @@ fn missing_command_exits_with_code_127() {
 #[test]
 fn command_that_handles_sigterm_exits_within_the_grace_period() {
     let script = "trap 'echo done > ended; exit 3' TERM; echo > ready; while :; do sleep 0.05; done";
-    let mut watchdog = watchdog(TERM, 60_000, script);
+    let mut watchdog = watchdog(LONG_GRACE, LONG_HELD_MS, script);
     watchdog.group();
     watchdog.until_written("ready");
 
@@ -126,8 +132,8 @@ fn command_that_ignores_sigterm_is_killed_with_its_children() {
     let child = pid_in(&watchdog.file("child"));
 
     let held_ms = 2_000;
-    watchdog.tell(&in_ms(held_ms));
     let began = Instant::now();
+    watchdog.tell(&in_ms(held_ms));
 
     assert_eq!(watchdog.receive(), json!("terminated"));
     assert_eq!(watchdog.receive(), json!("killed"));
@@ -139,8 +145,7 @@ fn command_that_ignores_sigterm_is_killed_with_its_children() {
 
 #[test]
 fn grace_period_never_extends_past_the_deadline() {
-    let args = ["--grace-ms", "3600000", "--on-loss", "term"];
-    let mut watchdog = watchdog(&args, 7_200_000, "trap '' TERM; echo > ready; while :; do sleep 0.05; done");
+    let mut watchdog = watchdog(LONG_GRACE, LONG_HELD_MS, "trap '' TERM; echo > ready; while :; do sleep 0.05; done");
     let group = watchdog.group();
     watchdog.until_written("ready");
 
@@ -155,6 +160,7 @@ fn grace_period_never_extends_past_the_deadline() {
 #[test]
 fn extended_deadline_keeps_the_command_running() {
     let mut watchdog = watchdog(TERM, 4_000, "while [ ! -e stop ]; do sleep 0.05; done; exit 4");
+    watchdog.tell(&in_ms(60_000));
     watchdog.group();
     let began = Instant::now();
 
@@ -198,7 +204,8 @@ fn command_is_stopped_when_the_holder_goes_silent() {
 #[test]
 fn on_loss_kill_gives_no_grace_and_ignore_does_nothing() {
     let args = ["--grace-ms", "60000", "--on-loss", "kill"];
-    let mut killed = watchdog(&args, 7_200_000, "trap 'echo > ended' TERM; echo > ready; while :; do sleep 0.05; done");
+    let mut killed =
+        watchdog(&args, LONG_HELD_MS, "trap 'echo > ended' TERM; echo > ready; while :; do sleep 0.05; done");
     killed.group();
     killed.until_written("ready");
     killed.tell(&json!("lost"));
@@ -245,7 +252,8 @@ fn watchdog_waits_for_the_whole_process_group_after_sigterm() {
 
 #[test]
 fn suspended_command_is_resumed_to_handle_sigterm() {
-    let mut watchdog = watchdog(TERM, 60_000, "trap 'exit 6' TERM; echo > ready; while :; do sleep 0.05; done");
+    let mut watchdog =
+        watchdog(LONG_GRACE, LONG_HELD_MS, "trap 'exit 6' TERM; echo > ready; while :; do sleep 0.05; done");
     watchdog.group();
     watchdog.until_written("ready");
     watchdog.tell(&json!({"signal": Signal::STOP.as_raw()}));
