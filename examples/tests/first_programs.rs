@@ -3,10 +3,10 @@
 use std::{fs, process::Command};
 
 use quorate::Client;
-use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::{
     cargo::example,
     process::{Process, start},
+    timeouts,
 };
 
 const PAGE: &str = include_str!("../../docs/guides/first-programs.md");
@@ -24,7 +24,7 @@ fn launch(name: &str, endpoint: &str) -> (Process, Vec<&'static str>) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: long"]
 async fn programs_print_what_the_page_shows() {
-    let ensemble = TestEnsemble::start(1).await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
     let endpoint = ensemble.endpoint(1);
     let run = |name| {
         let (mut program, output) = launch(name, &endpoint);

@@ -6,8 +6,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt;
 use quorate::{Client, TreeEvent};
 use quorate_recipes::discovery::Discovery;
-use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::{cargo::example, wait::PATIENCE};
+use quorate_testkit::{cargo::example, timeouts, wait::PATIENCE};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -15,8 +14,8 @@ use tokio::{
 };
 
 async fn shuts_down_gracefully(service: &Path, signal: Signal) -> Result<()> {
-    let ensemble = TestEnsemble::start(1).await?;
-    let client = Client::builder(ensemble.endpoints()).connect().await?;
+    let ensemble = timeouts::ensemble(1).start().await?;
+    let client = Client::builder(ensemble.endpoints()).session_timeout(timeouts::SESSION).connect().await?;
     let mut command = tokio::process::Command::new(service);
     command.env("QUORATE_ENDPOINT", &ensemble.endpoints()[0]).stdout(Stdio::piped()).kill_on_drop(true);
     let mut service = command.spawn()?;

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use crate::{
     process::{Finished, Process, eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
+    timeouts,
 };
 
 const POLICY: &str = r#"mode = "on"
@@ -156,11 +157,12 @@ fn show_and_can_explain_a_short_rule_which_stays_short() {
 fn the_routes_of_the_libraries_cause_no_denial_under_a_short_rule() {
     let teams = Teams::start();
     let instance = json!({ "service": "heron", "id": "a", "address": "127.0.0.1", "port": 80, "checks": [] });
+    let ttl_ms = timeouts::SESSION.as_millis();
 
     for (route, body) in [
         ("services/register", instance),
-        ("locks/acquire", json!({ "id": "a", "path": "/locks/heron/orders/42" })),
-        ("locks/acquire", json!({ "id": "b", "path": "/heron/scheduler", "kind": "election" })),
+        ("locks/acquire", json!({ "id": "a", "path": "/locks/heron/orders/42", "ttl_ms": ttl_ms })),
+        ("locks/acquire", json!({ "id": "b", "path": "/heron/scheduler", "kind": "election", "ttl_ms": ttl_ms })),
         ("locks/renew", json!({ "id": "a" })),
     ] {
         let (status, response) = teams.post("heron", route, &body);

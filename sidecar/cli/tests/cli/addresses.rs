@@ -2,11 +2,13 @@
 
 use std::{fs, process::Command};
 
-use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::silent::Silent;
 use tempfile::TempDir;
 
-use crate::process::{free_port, quorate, run, start};
+use crate::{
+    process::{free_port, quorate, run, start},
+    timeouts,
+};
 
 /// The resolver prefers the addresses that are closest to the source address, so the live one is the farthest.
 const HOSTS: &str = "127.0.0.2 members.test\n127.0.0.3 members.test\n127.0.0.200 members.test\n";
@@ -68,7 +70,7 @@ async fn commands_and_new_servers_use_the_address_that_responds() {
     for command in ["ls /", "status", "check", "member list", "session list", "upgrade finish"] {
         name.succeeds(&format!("{command} --timeout 1h --endpoint members.test:{client}"));
     }
-    let target = TestEnsemble::start(1).await.unwrap();
+    let target = timeouts::ensemble(1).start().await.unwrap();
     name.succeeds(&format!(
         "import zookeeper://members.test:{zookeeper} --timeout 1h --endpoint {}",
         target.endpoint(1)

@@ -7,13 +7,15 @@ use std::{
     process::Command,
 };
 
-use quorate::Client;
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{eventually_blocking, quorate, run, start, start_unread};
+use crate::{
+    process::{eventually_blocking, quorate, run, start, start_unread},
+    timeouts,
+};
 
 /// A member with more data than a pipe can buffer, and a directory to work in.
 struct Setup {
@@ -25,11 +27,10 @@ impl Setup {
     fn new() -> Self {
         let ensemble = Runtime::new().unwrap().block_on(async {
             // The digest of super:secret.
-            let builder = TestEnsemble::builder()
-                .members(1)
+            let builder = timeouts::ensemble(1)
                 .settings(|config| config.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
             let ensemble = builder.start().await.unwrap();
-            let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
+            let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
             client.create("/large").data(vec![7u8; 900_000]).await.unwrap();
             ensemble
         });

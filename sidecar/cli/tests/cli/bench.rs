@@ -1,19 +1,26 @@
 //! `quorate bench` against a real ensemble, over gRPC and the ZooKeeper protocol.
 
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::process::{eventually_blocking, quorate, run, start};
+use crate::{
+    process::{eventually_blocking, quorate, run, start},
+    timeouts,
+};
 
 const SHORT: [&str; 8] = ["--duration", "300ms", "--warm-up", "50ms", "--keys", "20", "--sessions", "3"];
 const WORKLOADS: [&str; 11] =
     ["set", "create", "get", "lget", "mixed", "eph", "lock8", "churn", "watch1000", "memory", "idle"];
 
 fn ensemble() -> (Runtime, TestEnsemble) {
+    ensemble_with(timeouts::ensemble(1))
+}
+
+fn ensemble_with(builder: TestEnsembleBuilder) -> (Runtime, TestEnsemble) {
     let runtime = Runtime::new().unwrap();
-    let ensemble = runtime.block_on(TestEnsemble::start(1)).unwrap();
+    let ensemble = runtime.block_on(builder.start()).unwrap();
     (runtime, ensemble)
 }
 
@@ -94,7 +101,8 @@ fn idle_workload_with_keys_requires_the_zookeeper_protocol() {
 #[test]
 #[ignore = "second tier: long"]
 fn latency_is_measured_next_to_many_children_ephemerals_and_watches() {
-    let (runtime, ensemble) = ensemble();
+    // One phase waits until a session times out.
+    let (runtime, ensemble) = ensemble_with(timeouts::ensemble(1).tick(timeouts::SHORT_TICK));
     let mut command =
         quorate(["bench", "children", "ephemerals", "watches", "-o", "json", "--assert", "errors=0,ops>0"]);
     command.args(["--keys", "1500", "--duration", "100ms", "--zookeeper", &ensemble.zookeeper_endpoint(1)]);
@@ -210,8 +218,7 @@ fn interrupted_benchmark_deletes_its_nodes() {
 fn benchmark_of_an_acl_protected_tree_needs_auth() {
     let (runtime, ensemble) = ensemble();
     runtime.block_on(async {
-        let client =
-            quorate::Client::builder(ensemble.endpoint(1)).auth("digest", b"ann:secret").connect().await.unwrap();
+        let client = timeouts::client(ensemble.endpoint(1)).auth("digest", b"ann:secret").connect().await.unwrap();
         client.create("/bench").acl([quorate::Acl::creator(quorate::Permissions::ALL)]).await.unwrap();
     });
     for door in [&[][..], &["--zookeeper", &ensemble.zookeeper_endpoint(1)]] {
@@ -228,20 +235,31 @@ fn benchmark_of_an_acl_protected_tree_needs_auth() {
 }
 
 #[test]
+#[ignore = "second tier: measures for 300 ms, which a pause of the host uses up"]
+fn benchmark_reads_large_values_without_errors() {
+    let (runtime, ensemble) = ensemble();
+    let mut command = quorate(["bench", "get", "--value-size", "100000", "--assert", "errors=0,ops>0"]);
+
+    let said = run(command.args(SHORT).env("QUORATE_ENDPOINT", ensemble.endpoint(1)));
+
+    assert_eq!(said.code, Some(0), "{said:?}");
+    runtime.block_on(ensemble.shutdown());
+}
+
+#[test]
 fn failed_assertions_bad_arguments_and_unreachable_servers_have_their_exit_codes() {
     let (runtime, ensemble) = ensemble();
     let endpoint = ensemble.endpoint(1);
     let bench = |args: &[&str]| run(quorate(["bench"]).args(args).args(SHORT).env("QUORATE_ENDPOINT", &endpoint));
 
-    let said = bench(&["get", "--assert", "p99<1ns"]);
+    // This workload measures a number of operations, whereas others measure a time that a pause could use up.
+    let said = bench(&["memory", "--assert", "p99<1ns"]);
     assert_eq!(said.code, Some(1), "{said:?}");
-    assert!(said.err.contains("assertion failed: get: p99 in ms is"), "{said:?}");
+    assert!(said.err.contains("assertion failed: memory: p99 in ms is"), "{said:?}");
 
     bench(&["gets"]).refused(2, "expected one of set-lat, set, create");
     bench(&["get", "--assert", "p98<1ms"]).refused(2, "expected a metric");
     bench(&["churn", "--rate", "50"]).refused(2, "workload churn does not support --rate");
-    let large = bench(&["get", "--value-size", "100000", "--assert", "errors=0,ops>0"]);
-    assert_eq!(large.code, Some(0), "{large:?}");
     bench(&["get", "--kill-cmd", "true"]).refused(2, "--restart-cmd");
     bench(&["get", "--server-pids", "4294967295"]).refused(1, "cannot measure process 4294967295");
     bench(&["get", "--zookeeper", "127.0.0.1:1"]).refused(4, "failed to open a session with 127.0.0.1:1");

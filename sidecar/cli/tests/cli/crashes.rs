@@ -7,13 +7,15 @@ use quorate_integration::{
     load::{Creators, connect},
 };
 use quorate_recipes::Mutex;
-use quorate_testkit::process;
+use quorate_testkit::{process, timeouts::TICK};
 
 #[test]
 fn acknowledged_writes_and_a_lock_survive_sigkill_of_the_leader_and_then_of_all_members() {
     process::use_binary(env!("CARGO_BIN_EXE_quorate"));
-    // Sessions of 20 ticks outlast the restarts even on a slow machine.
-    on_processes(Options { tick_ms: 3_000, ..Options::default() }, async |cluster| {
+    // Sessions of 20 ticks outlast the restarts even on a slow machine. The election timeout stays short, because the
+    // restarted members wait for it, and an additional election does not change the result.
+    let options = Options { tick_ms: TICK.as_millis().try_into().unwrap(), ..Options::default() };
+    on_processes(options, async |cluster| {
         let holder = connect(cluster.endpoints(), cluster.tick() * 20).await?;
         let rival = connect(cluster.endpoints(), cluster.tick() * 20).await?;
         let guard = Mutex::new(&holder, "/lock")?.lock().await?;

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use quorate::Client;
 use quorate_recipes::{HolderInfo, Mutex, RwLock, Semaphore};
 use serde_json::{Value, json};
 
@@ -14,7 +13,11 @@ use crate::{
     members::Members,
     process::{eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
+    timeouts,
 };
+
+/// Allows a lock that is not renewed to expire after 5 s. That still outlasts a pause of the host.
+const SHORT_TTL: &str = "--session-timeout-min-ms=5000";
 
 fn post(address: &str, route: &str, body: &Value) {
     let mut socket = TcpStream::connect(address).unwrap();
@@ -71,7 +74,7 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     let dir = tempfile::tempdir().unwrap();
     let [client, admin, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let listeners: [&str; 6] = ["--client-addr", &client, "--admin-addr", &admin, "--http-addr", &http];
-    let mut member = start(serve_alone(dir.path()).args(listeners));
+    let mut member = start(serve_alone(dir.path()).arg(SHORT_TTL).args(listeners));
     member.err("ready");
     let command = |line: &str| run(quorate(line.split(' ')).args(["--endpoint", &format!("http://{client}")]));
 
@@ -137,8 +140,8 @@ async fn the_server_names_and_counts_holders_that_are_evicted_or_expired() {
     member.err("ready");
     let endpoint = format!("http://{client}");
     let command = |line: String| run(quorate(line.split(' ')).args(["--endpoint", &endpoint])).code;
-    let client = Client::builder([&endpoint]).connect().await.unwrap();
-    let other = Client::builder([&endpoint]).connect().await.unwrap();
+    let client = timeouts::client([&endpoint]).connect().await.unwrap();
+    let other = timeouts::client([&endpoint]).connect().await.unwrap();
     let _first_reader = RwLock::new(&other, "/locks/read").unwrap().read().await.unwrap();
     let _second_reader = RwLock::new(&client, "/locks/read").unwrap().read().await.unwrap();
     let permits = Semaphore::new(&client, "/locks/permits", 2).unwrap();
@@ -166,7 +169,7 @@ fn an_http_holder_is_still_named_after_its_sidecar_has_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let http = format!("127.0.0.1:{}", free_port());
     let mut serve = serve_alone(dir.path());
-    let mut member = start(serve.args(["--http-addr", &http]));
+    let mut member = start(serve.args(["--http-addr", &http, SHORT_TTL]));
     member.err("ready");
     let holder = json!({ "name": "billing", "host": "web-7" });
     post(&http, "locks/acquire", &json!({ "id": "a", "path": "/locks/close", "ttl_ms": 5000, "holder": holder }));

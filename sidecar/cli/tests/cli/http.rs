@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use quorate::Client;
 use quorate_integration::admin;
 use quorate_recipes::{CancellationToken, Instance, Job, Registry, job::JobControl};
 use quorate_testkit::{
@@ -19,11 +18,14 @@ use quorate_testkit::{
 use quorate_tls::authority::{Authority, Request};
 use serde_json::{Value, json};
 
-use crate::process::{free_port, http_get, quorate, run, start};
+use crate::{
+    process::{free_port, http_get, quorate, run, start},
+    timeouts,
+};
 
 fn serve(dir: &Path, flags: &[&str]) -> Command {
     let peer = format!("127.0.0.1:{}", free_port());
-    let mut command = quorate(["serve", "--id=1", "--data-dir=data", "--peer-addr", &peer]);
+    let mut command = timeouts::server(["serve", "--id=1", "--data-dir=data", "--peer-addr", &peer]);
     command.args(["--client-addr=127.0.0.1:0", "--admin-addr=127.0.0.1:0", &format!("--ensemble=1={peer}")]);
     command.args(flags).current_dir(dir);
     command
@@ -107,7 +109,7 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
         assert_eq!(output.code, Some(code), "{line}: {output:?}");
     };
     let command = |line: &str| exits(0, line);
-    let client = Client::builder(endpoint.as_str()).connect().await.unwrap();
+    let client = timeouts::client(endpoint.as_str()).connect().await.unwrap();
     let _instance = Registry::spring(&client)
         .register(Instance::builder("orders").id("a").address("127.0.0.1").port(1))
         .await

@@ -4,7 +4,6 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpListener,
     process::Command,
-    time::Duration,
 };
 
 use bytes::BytesMut;
@@ -15,7 +14,10 @@ use quorate_wire::{ConnectResponse, PASSWORD_BYTES};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::process::{Finished, quorate, run};
+use crate::{
+    process::{Finished, quorate, run},
+    timeouts,
+};
 
 /// A source and a target ensemble with one member each, and a client of each.
 struct Move {
@@ -27,17 +29,15 @@ struct Move {
 
 impl Move {
     fn start() -> Self {
-        Self::with(TestEnsemble::builder())
+        Self::with(timeouts::ensemble(1))
     }
 
     fn with(builder: TestEnsembleBuilder) -> Self {
         let runtime = Runtime::new().unwrap();
         let (ensembles, from, to) = runtime.block_on(async {
-            // No test here waits for a session to expire, so sessions are long enough for a busy machine.
-            let builder = builder.members(1).tick(Duration::from_secs(2));
             let ensembles = vec![builder.clone().start().await.unwrap(), builder.start().await.unwrap()];
             let client = async |at: &TestEnsemble| {
-                Client::builder(at.endpoints()).auth("digest", "op:secret").connect().await.unwrap()
+                timeouts::client(at.endpoints()).auth("digest", "op:secret").connect().await.unwrap()
             };
             let from = client(&ensembles[0]).await;
             let to = client(&ensembles[1]).await;
@@ -170,7 +170,7 @@ fn acls_are_imported_only_with_credentials_that_can_read_them() {
 
 #[test]
 fn x509_acls_are_imported_once_the_upgrade_is_finished() {
-    let both = Move::with(TestEnsemble::builder().feature_level(0));
+    let both = Move::with(timeouts::ensemble(1).feature_level(0));
     let list = vec![
         Acl { permissions: Permissions::ALL, scheme: "x509".into(), id: "CN=web,O=Acme".into() },
         Acl::world(Permissions::ALL),
@@ -373,7 +373,7 @@ fn source_without_quorum_is_rejected_before_the_target_is_contacted() {
 
 #[test]
 fn invalid_or_unreachable_source_is_reported() {
-    let unreachable = |source: &str| run(quorate(["import", source]).args(["--timeout", "500ms"]));
+    let unreachable = |source: &str| run(&mut quorate(["import", source]));
 
     unreachable("zookeeper://127.0.0.1:1/").refused(4, "error: cannot connect to ZooKeeper: 127.0.0.1:1: ");
     unreachable("http://127.0.0.1:1/").refused(2, "expected zookeeper://HOST:PORT");

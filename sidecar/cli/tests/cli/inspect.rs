@@ -8,12 +8,15 @@ use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{
     CancellationToken, Config, Election, HolderInfo, Instance, Job, LockGuard, Locks, Mutex, Registry, Semaphore,
 };
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::process::{eventually_blocking, quorate, run, start};
+use crate::{
+    process::{eventually_blocking, quorate, run, start},
+    timeouts,
+};
 
 /// Markup, a terminal escape code and a direction mark.
 const HOSTILE: &str = "<b>x</b>\u{1b}[2J\u{202e}txt";
@@ -27,14 +30,23 @@ struct Setup {
 
 impl Setup {
     async fn start() -> Self {
-        let builder = TestEnsemble::builder().members(1).observers(1).tick(Duration::from_secs(2));
-        let ensemble = builder.start().await.unwrap();
+        // The election timeout of the observer determines how long it stays ready without hearing from the member.
+        let builder = timeouts::ensemble(1).settings(|config| {
+            if config.is_observer() {
+                config.election_timeout = timeouts::ELECTION;
+            }
+        });
+        Self::with(builder).await
+    }
+
+    async fn with(builder: TestEnsembleBuilder) -> Self {
+        let ensemble = builder.observers(1).start().await.unwrap();
         let endpoint = ensemble.endpoint(ensemble.observers().next().unwrap());
         Self { ensemble, endpoint }
     }
 
     async fn client(&self, name: &str) -> Client {
-        Client::builder(&self.endpoint).client_name(name).connect().await.unwrap()
+        timeouts::client(&self.endpoint).client_name(name).connect().await.unwrap()
     }
 
     fn command(&self, line: &str) -> Command {
@@ -262,7 +274,7 @@ async fn a_reset_does_not_store_the_time_of_a_clock_that_is_ahead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_shown_with_its_identity_and_what_it_owns_until_it_is_expired() {
     let setup = Setup::start().await;
-    let builder = Client::builder(setup.ensemble.endpoint(1)).client_name(HOSTILE).auth("digest", &b"ann:secret"[..]);
+    let builder = timeouts::client(setup.ensemble.endpoint(1)).client_name(HOSTILE).auth("digest", &b"ann:secret"[..]);
     let client = builder.connect().await.unwrap();
     let guard = Mutex::new(&client, "/locks/close").unwrap().lock().await.unwrap();
     let _registration = Registry::spring(&client).register(instance("shop/orders", "a")).await.unwrap();
@@ -342,7 +354,7 @@ async fn check_warns_of_a_failing_leader_task_without_quoting_its_error() {
 async fn the_commands_obey_acls_and_the_access_policy() {
     let mut setup = Setup::start().await;
     setup.endpoint = setup.ensemble.endpoint(1);
-    let client = Client::builder(&setup.endpoint).auth("digest", &b"ann:secret"[..]).connect().await.unwrap();
+    let client = timeouts::client(&setup.endpoint).auth("digest", &b"ann:secret"[..]).connect().await.unwrap();
     let private = [Acl::digest(Permissions::ALL, "ann", "secret")];
     client.create("/locks/private").parents().await.unwrap();
     client.create("/locks/mixed").await.unwrap();
@@ -529,17 +541,17 @@ async fn a_team_prunes_its_own_retired_service_and_fails_for_the_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_quorum_reports_that_instead_of_a_stale_result() {
-    let mut ensemble = TestEnsemble::start(2).await.unwrap();
+    let mut ensemble = timeouts::ensemble(2).election_timeout(timeouts::SHORT_ELECTION).start().await.unwrap();
     ensemble.kill(2);
     let setup = Setup { endpoint: ensemble.endpoint(1), ensemble };
 
     eventually_blocking("exit code 5", || {
         (run(&mut setup.command("locks list --timeout 1s")).code == Some(5)).then_some(())
     });
-    setup.fails("session expire 0x0200000000000007 --timeout 1s", 4, "it is not ready");
+    setup.fails("session expire 0x0200000000000007", 4, "it is not ready");
     // The gRPC error details show that the member has responded, so the SDK does not name the request again.
     let named_once = format!("{}: cannot ", setup.endpoint);
-    setup.fails("session expire 0x0200000000000007 --timeout 1s", 4, &named_once);
+    setup.fails("session expire 0x0200000000000007", 4, &named_once);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -594,13 +606,13 @@ async fn config_commands_warn_when_an_acl_hides_a_setting() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: long"]
 async fn top_ranks_the_clients_of_all_servers_and_names_those_it_cannot_reach() {
-    let builder = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(2));
+    let builder = timeouts::ensemble(3).observers(1);
     let ensemble = builder.start().await.unwrap();
     let mut setup = Setup { endpoint: ensemble.endpoint(1), ensemble };
-    let owner = Client::builder(setup.ensemble.endpoint(2)).client_name("owner").connect().await.unwrap();
+    let owner = timeouts::client(setup.ensemble.endpoint(2)).client_name("owner").connect().await.unwrap();
     owner.create("/owned").ephemeral().await.unwrap();
     owner.set("/owned", vec![0_u8; 5_000]).await.unwrap();
-    let reader = Client::builder(setup.ensemble.endpoint(4)).client_name(HOSTILE).connect().await.unwrap();
+    let reader = timeouts::client(setup.ensemble.endpoint(4)).client_name(HOSTILE).connect().await.unwrap();
     let reading = tokio::spawn(async move {
         loop {
             _ = reader.get("/owned").await;
@@ -650,7 +662,7 @@ async fn du_finds_a_subtree_that_a_quota_then_limits() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: long"]
 async fn du_distinguishes_a_lost_quorum_from_an_unreachable_server() {
-    let mut setup = Setup::start().await;
+    let mut setup = Setup::with(timeouts::ensemble(1).election_timeout(timeouts::SHORT_ELECTION)).await;
 
     setup.ensemble.kill(1);
     eventually_blocking("du reports no quorum", || (run(&mut setup.command("du")).code == Some(5)).then_some(()));

@@ -1,21 +1,19 @@
 //! `quorate lock` runs its command only while it holds the lock.
 
-use std::{
-    fs,
-    path::PathBuf,
-    process::Command,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{fs, path::PathBuf, process::Command, time::UNIX_EPOCH};
 
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{Process, eventually_blocking, quorate, run, start};
+use crate::{
+    process::{Process, eventually_blocking, quorate, run, start},
+    timeouts,
+};
 
-/// An ensemble with session timeouts of 1 to 10 seconds, and a working directory for the commands.
+/// An ensemble, and a working directory for the commands.
 struct Setup {
     runtime: Runtime,
     ensemble: TestEnsemble,
@@ -24,8 +22,16 @@ struct Setup {
 
 impl Setup {
     fn start(members: u8) -> Self {
+        Self::with(timeouts::ensemble(members))
+    }
+
+    /// Starts a member that grants a session as short as `--ttl 3s`.
+    fn with_short_sessions() -> Self {
+        Self::with(timeouts::ensemble(1).tick(timeouts::SHORT_TICK))
+    }
+
+    fn with(builder: TestEnsembleBuilder) -> Self {
         let runtime = Runtime::new().unwrap();
-        let builder = TestEnsemble::builder().members(members).tick(Duration::from_millis(500));
         let ensemble = runtime.block_on(builder.start()).unwrap();
         Self { runtime, ensemble, dir: tempfile::tempdir().unwrap() }
     }
@@ -217,8 +223,9 @@ fn evicted_holder_stops_its_command() {
 }
 
 #[test]
+#[ignore = "second tier: waits for a lease of 3 s, which a pause of the host ends early"]
 fn command_is_killed_while_the_ensemble_is_unresponsive() {
-    let mut setup = Setup::start(1);
+    let mut setup = Setup::with_short_sessions();
     let script = "trap '' TERM; echo $$ > pid; while :; do sleep 0.05; done";
     let (holder, pid) = held(&setup, &["--ttl", "3s", "--grace", "500ms"], script);
 
@@ -233,8 +240,9 @@ fn command_is_killed_while_the_ensemble_is_unresponsive() {
 }
 
 #[test]
+#[ignore = "second tier: waits for a lease of 3 s, which a pause of the host ends early"]
 fn command_of_a_killed_holder_exits_before_the_next_holder_starts() {
-    let setup = Setup::start(1);
+    let setup = Setup::with_short_sessions();
     let script = "trap '' TERM; echo $$ > pid; while :; do sleep 0.05; done";
     let (holder, pid) = held(&setup, &["--ttl", "3s", "--grace", "200ms"], script);
     let pid = pid.trim().to_owned();
@@ -247,8 +255,9 @@ fn command_of_a_killed_holder_exits_before_the_next_holder_starts() {
 }
 
 #[test]
+#[ignore = "second tier: waits for a lease of 3 s, which a pause of the host ends early"]
 fn command_of_a_suspended_holder_exits_before_the_next_holder_starts() {
-    let setup = Setup::start(1);
+    let setup = Setup::with_short_sessions();
     let script = "trap '' TERM; echo $$ > pid; while :; do sleep 0.05; done";
     let (holder, pid) = held(&setup, &["--ttl", "3s", "--grace", "200ms"], script);
     let pid = pid.trim().to_owned();
@@ -266,7 +275,8 @@ fn command_of_a_suspended_holder_exits_before_the_next_holder_starts() {
 #[test]
 fn holder_keeps_the_lock_when_the_leader_crashes() {
     let mut setup = Setup::start(3);
-    let (holder, _) = held(&setup, &["--ttl", "10s"], "echo $$ > pid; while [ ! -e stop ]; do sleep 0.05; done");
+    let ttl = format!("{}s", timeouts::SESSION.as_secs());
+    let (holder, _) = held(&setup, &["--ttl", &ttl], "echo $$ > pid; while [ ! -e stop ]; do sleep 0.05; done");
     let leader = setup.runtime.block_on(setup.ensemble.leader()).unwrap();
 
     setup.ensemble.kill(leader);

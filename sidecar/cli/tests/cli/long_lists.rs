@@ -2,9 +2,10 @@
 
 use futures_util::StreamExt as _;
 use quorate::{ChildrenEvent, Client};
-use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::PATIENCE;
 use tokio::time::timeout;
+
+use crate::timeouts;
 
 /// Creates 12 MB of names below `/big`, which exceeds the default reply limit of ZooKeeper's client.
 async fn crowd(client: &Client) -> Vec<String> {
@@ -16,11 +17,11 @@ async fn crowd(client: &Client) -> Vec<String> {
     names
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn sdk_lists_watches_and_deletes_a_huge_child_list() {
-    let ensemble = TestEnsemble::start(1).await.unwrap();
-    let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
     let mut names = crowd(&client).await;
 
     let list = client.children("/big").linearizable().await.unwrap();
@@ -43,8 +44,8 @@ async fn sdk_lists_watches_and_deletes_a_huge_child_list() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: long"]
 async fn cli_lists_and_deletes_a_huge_child_list() {
-    let ensemble = TestEnsemble::start(1).await.unwrap();
-    let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
     let names = crowd(&client).await;
     let run = |args: &[&str]| {
         let said = crate::process::run(crate::process::quorate(args).env("QUORATE_ENDPOINT", ensemble.endpoint(1)));

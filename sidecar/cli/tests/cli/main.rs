@@ -30,6 +30,7 @@ mod status;
 mod suggestions;
 #[cfg(target_os = "linux")]
 mod terminal;
+mod timeouts;
 mod tls;
 mod traces;
 mod usage;

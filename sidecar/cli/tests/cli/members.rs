@@ -7,6 +7,9 @@ use tempfile::TempDir;
 use crate::process::{Process, free_ports, http_get, is_free, quorate, start};
 
 /// Three member processes, each with its own ports.
+///
+/// They have the default timeouts, because most tests wait until they detect a failure. A pause of the host can
+/// therefore cause an election.
 pub(crate) struct Members {
     pub(crate) running: [Option<Process>; 3],
     first_port: u16,

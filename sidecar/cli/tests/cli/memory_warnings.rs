@@ -1,11 +1,11 @@
 //! What an operator sees and can do while the tree fills up.
 
-use quorate::Client;
 use serde_json::Value;
 
 use crate::{
     process::{eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
+    timeouts,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +21,7 @@ async fn check_warns_of_a_small_observer_and_a_full_tree_until_data_is_deleted()
     observer.err("ready");
     let endpoint = format!("http://{address}");
     let command = |line: &str| run(quorate(line.split(' ')).args(["--endpoint", &endpoint]));
-    let client = Client::builder(&endpoint).connect().await.unwrap();
+    let client = timeouts::client(&endpoint).connect().await.unwrap();
     client.create("/cache").await.unwrap();
     let write = async |at: usize| client.set(&format!("/cache/{at}"), vec![0_u8; 256 << 10]).or_create().await;
 

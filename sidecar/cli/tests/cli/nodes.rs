@@ -10,7 +10,10 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::process::{Finished, eventually_blocking, quorate, run, start};
+use crate::{
+    process::{Finished, eventually_blocking, quorate, run, start},
+    timeouts,
+};
 
 /// A single-member ensemble, with helpers that run commands against it.
 struct Ensemble {
@@ -22,7 +25,7 @@ struct Ensemble {
 impl Ensemble {
     fn start() -> Self {
         let runtime = Runtime::new().unwrap();
-        let ensemble = runtime.block_on(TestEnsemble::start(1)).unwrap();
+        let ensemble = runtime.block_on(timeouts::ensemble(1).start()).unwrap();
         let endpoint = ensemble.endpoint(1);
         Self { runtime, ensemble: Some(ensemble), endpoint }
     }
@@ -49,6 +52,11 @@ impl Ensemble {
     fn json(&self, args: &[&str]) -> Value {
         let out = self.out(&[args, &["-o", "json"]].concat());
         serde_json::from_str(&out).expect("one JSON value")
+    }
+
+    #[track_caller]
+    fn wait_until_no_session_is_left(&self) {
+        eventually_blocking("no session is left", || self.json(&["session", "list"]) == json!([]));
     }
 }
 
@@ -153,6 +161,7 @@ fn tree_prints_descendants() {
 }
 
 #[test]
+#[ignore = "second tier: an interrupted command has only 700 ms to close its session"]
 fn an_ephemeral_node_lives_as_long_as_its_command() {
     let ensemble = Ensemble::start();
     let mut holder = start(&mut ensemble.command(&["create", "/e", "here", "--ephemeral"]));
@@ -219,6 +228,7 @@ fn recursive_watch_prints_every_change_and_exits_after_the_requested_count() {
 fn status_matches_the_admin_api() {
     let ensemble = Ensemble::start();
     ensemble.out(&["create", "/s"]);
+    ensemble.wait_until_no_session_is_left();
 
     let mut status = ensemble.json(&["status"]);
     let admin = ensemble.ensemble.as_ref().unwrap().config(1).admin_addr.as_ref().unwrap().to_string();
@@ -245,7 +255,10 @@ fn status_matches_the_admin_api() {
 #[test]
 fn member_metrics_reflect_activity() {
     let ensemble = Ensemble::start();
-    ensemble.out(&["create", "/m"]);
+    // A command that is paused while it closes its session gives up after 2 s, so one command is not enough.
+    for path in ["/a", "/b", "/c"] {
+        ensemble.out(&["create", path]);
+    }
 
     let admin = ensemble.ensemble.as_ref().unwrap().config(1).admin_addr.as_ref().unwrap().to_string();
     let (_, text) = crate::process::http_get(&admin, "/metrics").unwrap();
@@ -275,6 +288,5 @@ fn command_closes_its_session_on_exit() {
 
     ensemble.out(&["create", "/x"]);
 
-    let none = || (ensemble.json(&["session", "list"]) == json!([])).then_some(());
-    eventually_blocking("no session is left", none);
+    ensemble.wait_until_no_session_is_left();
 }

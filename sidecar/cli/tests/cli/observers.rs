@@ -2,16 +2,17 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_sidecar::testing::TestEnsemble;
 use serde_json::Value;
 
-use crate::process::{eventually_blocking, http_get, quorate, run};
+use crate::{
+    process::{eventually_blocking, http_get, quorate, run},
+    timeouts,
+};
 
 /// Starts three members and `count` observers, lists them from every member, and pauses one.
 fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, election_timeout: Duration) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let builder =
-        TestEnsemble::builder().members(3).observers(count).feed_max(feed_max).election_timeout(election_timeout);
+    let builder = timeouts::ensemble(3).observers(count).feed_max(feed_max).election_timeout(election_timeout);
     let mut ensemble = runtime.block_on(builder.start()).unwrap();
     let endpoints: Vec<String> = (1..=3 + count).map(|id| ensemble.endpoint(id)).collect();
     let command =

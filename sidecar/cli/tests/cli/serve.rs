@@ -15,8 +15,10 @@ use tonic::transport::{Identity, Server, ServerTlsConfig};
 
 use crate::{
     process::{
-        Process, eventually_blocking, free_port, free_ports, http_get, is_free, quorate, run, start, start_uncaptured,
+        Finished, Process, eventually_blocking, free_port, free_ports, http_get, is_free, quorate, run, start,
+        start_uncaptured,
     },
+    timeouts,
     traces::export_trace,
 };
 
@@ -28,7 +30,7 @@ pub(crate) fn serve_alone(data_dir: &Path) -> Command {
 
 /// Builds the command for member 1. Other settings are in the environment, so that a test's flags override them.
 fn serve(data_dir: &Path, ensemble: &str, peer: &str) -> Command {
-    let mut command = quorate(["serve", "--ensemble", ensemble, "--data-dir"]);
+    let mut command = timeouts::server(["serve", "--ensemble", ensemble, "--data-dir"]);
     command.arg(data_dir).env("QUORATE_ID", "1").env("QUORATE_PEER_ADDR", peer);
     command.env("QUORATE_CLIENT_ADDR", "127.0.0.1:0").env("QUORATE_ADMIN_ADDR", "127.0.0.1:0");
     command
@@ -141,9 +143,8 @@ fn clients_over_the_connection_limit_are_rejected_immediately() {
 
     let runtime = Runtime::new().unwrap();
     let endpoint = format!("http://{client}");
-    let mut clients: Vec<_> = (0..32)
-        .map(|_| runtime.block_on(async { quorate::Client::builder(endpoint.as_str()).await.unwrap() }))
-        .collect();
+    let mut clients: Vec<_> =
+        (0..32).map(|_| runtime.block_on(async { timeouts::client(endpoint.as_str()).await.unwrap() })).collect();
     let said = run(&mut quorate(["get", "/", "--timeout", "1h", "--endpoint", &endpoint]));
     said.refused(4, "the client port is at its connection limit");
     let said = run(&mut quorate(["status", "--endpoint", &endpoint]));
@@ -430,8 +431,22 @@ fn dev_prints_its_table_then_that_it_is_ready_and_leaves_nothing_behind() {
         ["CLIENT", "(gRPC)", "PEER", "ADMIN", "(HTTP)", "ZOOKEEPER"]
     );
     assert!(ready.ends_with(" ms"), "{ready}");
+    assert_eq!(dev.err("  TCP:      ").split(',').count(), 3);
+
+    dev.signal(Signal::INT);
+    let said = dev.end();
+    assert_eq!(said.code, Some(0), "{said:?}");
+    assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0, "temporary data is gone");
+}
+
+#[test]
+#[ignore = "second tier: a pause of the host exceeds the election timeout of `quorate dev`, which is fixed"]
+fn dev_serves_as_soon_as_it_is_ready_and_keeps_its_leader_until_it_exits() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut dev = start(dev(temporary.path(), free_block()).env("QUORATE_LOG_LEVEL", "info"));
+    dev.out("ready in ");
+
     let endpoints = dev.err("  TCP:      ");
-    assert_eq!(endpoints.split(',').count(), 3);
     let http = dev.err("  HTTP API: http://");
     assert_eq!(http_get(http.trim_end_matches("/api/v1/services"), "/api/v1/services").unwrap().0, 200);
     std::net::TcpStream::connect(dev.err("  DNS:      ")).unwrap();
@@ -445,7 +460,7 @@ fn dev_prints_its_table_then_that_it_is_ready_and_leaves_nothing_behind() {
     let said = dev.end();
     assert_eq!(said.code, Some(0), "{said:?}");
     assert!(!said.err.contains("failed to transfer leadership"), "{said:?}");
-    assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0, "temporary data is gone");
+    assert_eq!(members_that_logged(&said, "became leader").len(), 1, "{}", said.err);
 }
 
 #[test]
@@ -476,18 +491,21 @@ fn dev_log_lines_identify_their_member() {
     dev.signal(Signal::INT);
     let said = dev.end();
 
-    let lines = said.err.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-    let of_members = |message: &str| {
-        let lines = lines.clone().filter(|line| line["message"] == message);
-        let mut members: Vec<_> = lines.map(|line| line["span"]["member"].to_string()).collect();
-        members.sort();
-        members.dedup();
-        members
-    };
     for message in ["readiness", "shutting down"] {
-        assert_eq!(of_members(message), ["\"1\"", "\"2\"", "\"3\""], "{message}: {}", said.err);
+        assert_eq!(members_that_logged(&said, message), ["\"1\"", "\"2\"", "\"3\""], "{message}: {}", said.err);
     }
-    assert_eq!(of_members("became leader").len(), 1, "{}", said.err);
+    let leaders = members_that_logged(&said, "became leader");
+    assert!(!leaders.is_empty() && !leaders.contains(&"null".into()), "{}", said.err);
+}
+
+/// Returns the distinct members in the log lines with this message, as JSON values.
+fn members_that_logged(dev: &Finished, message: &str) -> Vec<String> {
+    let lines = dev.err.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let lines = lines.filter(|line| line["message"] == message);
+    let mut members: Vec<_> = lines.map(|line| line["span"]["member"].to_string()).collect();
+    members.sort();
+    members.dedup();
+    members
 }
 
 #[test]

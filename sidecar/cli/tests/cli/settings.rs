@@ -14,7 +14,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::process::{Finished, eventually_blocking, quorate, run};
+use crate::{
+    process::{Finished, eventually_blocking, quorate, run},
+    timeouts,
+};
 
 struct Fixture {
     client: Client,
@@ -26,8 +29,8 @@ struct Fixture {
 impl Fixture {
     fn start() -> Self {
         let runtime = Runtime::new().unwrap();
-        let ensemble = runtime.block_on(TestEnsemble::start(1)).unwrap();
-        let client = runtime.block_on(Client::builder(ensemble.endpoints()).connect()).unwrap();
+        let ensemble = runtime.block_on(timeouts::ensemble(1).start()).unwrap();
+        let client = runtime.block_on(timeouts::client(ensemble.endpoints()).connect()).unwrap();
         Self { client, ensemble, runtime, directory: TempDir::new().unwrap() }
     }
 

@@ -1,12 +1,13 @@
 //! Commands that handle signals must exit on them even if the ensemble has no quorum.
 
-use std::time::Duration;
-
 use quorate_sidecar::testing::TestEnsemble;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-use crate::process::{Process, quorate, start};
+use crate::{
+    process::{Process, quorate, start},
+    timeouts,
+};
 
 /// A timeout that outlasts any test, so that only the signal can stop the command.
 const FOREVER: &str = "1h";
@@ -19,8 +20,8 @@ struct Setup {
 impl Setup {
     fn start() -> Self {
         let runtime = Runtime::new().unwrap();
-        // The default tick limits sessions to 2 s, so a holder on a busy machine could lose its lock to the waiter.
-        let builder = TestEnsemble::builder().members(3).tick(Duration::from_secs(1));
+        // `bench` exits only after the remaining member has noticed the loss. The commands wait through any election.
+        let builder = timeouts::ensemble(3).election_timeout(timeouts::SHORT_ELECTION);
         let ensemble = runtime.block_on(builder.start()).unwrap();
         Self { runtime, ensemble }
     }

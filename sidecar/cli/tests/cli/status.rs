@@ -2,7 +2,6 @@
 
 use quorate::Admin;
 use quorate_reports::ensemble::problems;
-use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::wait::eventually;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -10,6 +9,7 @@ use serde_json::Value;
 use crate::{
     members::Members,
     process::{eventually_blocking, http_get, quorate, run},
+    timeouts,
 };
 
 #[test]
@@ -81,7 +81,7 @@ fn check_through_the_only_reachable_member_covers_the_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_warns_until_an_upgrade_is_finished() {
-    let ensemble = TestEnsemble::builder().members(1).feature_level(0).start().await.unwrap();
+    let ensemble = timeouts::ensemble(1).feature_level(0).start().await.unwrap();
     let check = || run(&mut quorate(["check", "--endpoint", &ensemble.endpoint(1)]));
 
     let unfinished = check();
@@ -94,9 +94,9 @@ async fn check_warns_until_an_upgrade_is_finished() {
     assert!(!check().out.contains("upgrade"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn problems_of_a_member_are_found_in_the_report_of_its_peer() {
-    let ensemble = TestEnsemble::start(3).await.unwrap();
+    let ensemble = timeouts::ensemble(3).start().await.unwrap();
     let admin = Admin::new(ensemble.endpoint(1)).unwrap();
     let mut status = eventually("all members are ready", async || {
         admin.status().await.ok().filter(|status| status.members.iter().all(|member| member.ready == Some(true)))
@@ -145,7 +145,7 @@ fn nearly_full_disk_is_reported_in_logs_status_and_readiness() {
     let logged =
         |what: &str| eventually_blocking(what, || std::fs::read_to_string(&log).unwrap().contains(what).then_some(()));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let ensemble = runtime.block_on(TestEnsemble::builder().members(3).observers(1).start()).unwrap();
+    let ensemble = runtime.block_on(timeouts::ensemble(3).observers(1).start()).unwrap();
     let status = |sidecar| run(&mut quorate(["status", "--endpoint", &ensemble.endpoint(sidecar)]));
     let observer = ensemble.observers().next().unwrap();
 

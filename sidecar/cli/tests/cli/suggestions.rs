@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, process::Command};
 
 use quorate::Client;
 use quorate_recipes::{Config, Mutex};
-use quorate_sidecar::testing::TestEnsemble;
 use serde_json::json;
 
-use crate::process::{Finished, eventually_blocking, run};
+use crate::{
+    process::{Finished, eventually_blocking, run},
+    timeouts,
+};
 
 /// Only `--endpoint` leads to the ensemble.
 fn shell(line: &str) -> Finished {
@@ -32,8 +34,8 @@ fn follow(output: &Finished, count: usize) {
 }
 
 async fn setup() -> (Client, impl Fn(&str) -> Finished) {
-    let ensemble = TestEnsemble::start(1).await.unwrap();
-    let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
     client.admin().finish_upgrade().await.unwrap();
     (client, move |line: &str| shell(&format!("quorate --endpoint {} {line}", ensemble.endpoint(1))))
 }

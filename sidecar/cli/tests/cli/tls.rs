@@ -8,16 +8,19 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::process::{Finished, Process, eventually_blocking, free_port, http_get, quorate, run, start};
+use crate::{
+    process::{Finished, Process, eventually_blocking, free_port, http_get, run, start},
+    timeouts,
+};
 
 /// The stores that keytool wrote for the tests of `quorate-tls`.
 fn stores() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tls/tests/stores")
 }
 
-/// Runs in the directory of the stores. Arguments are separated by `|`.
+/// Runs in the directory of the stores. Arguments are separated by `|`. Only `serve` reads the tick.
 fn command(line: &str) -> Command {
-    let mut command = quorate(line.split('|'));
+    let mut command = timeouts::server(line.split('|'));
     command.current_dir(stores());
     command
 }
@@ -77,6 +80,8 @@ fn clients_and_members_use_their_own_stores() {
         store("trustStore", "trust.p12"),
         store("quorum.keyStore", "quorum.jks"),
         store("quorum.trustStore", "quorum-trust.jks"),
+        // The import fails during an election.
+        format!("quorate.election_timeout_ms={}\n", timeouts::ELECTION.as_millis()),
     ];
     let mut members = from_zoo_cfg(2, &lines.concat());
 

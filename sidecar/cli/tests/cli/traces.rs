@@ -9,6 +9,7 @@ use tonic::transport::Server;
 use crate::{
     process::{eventually_blocking, start},
     serve::serve_alone,
+    timeouts,
 };
 
 /// Returns the first batch that a member exports with these environment variables.
@@ -30,7 +31,7 @@ pub(crate) fn export_trace(command: &mut Command, server: Server, scheme: &str) 
     let door = member.err("client door: ").replace(" (gRPC, no TLS)", "");
     member.err("ready");
     runtime.block_on(async {
-        let client = quorate::Client::builder(format!("http://{door}")).await.unwrap();
+        let client = timeouts::client(format!("http://{door}")).await.unwrap();
         let caller = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         quorate::with_traceparent(caller, async { client.create("/traced").await }).await.unwrap().unwrap();
     });

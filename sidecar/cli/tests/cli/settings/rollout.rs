@@ -12,7 +12,10 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::Fixture;
-use crate::process::{Finished, Process, eventually_blocking, quorate, start};
+use crate::{
+    process::{Finished, Process, eventually_blocking, quorate, start},
+    timeouts,
+};
 
 /// Longer than any test, for those that must end before the window does.
 const LONG: &str = "--health-window 1h";
@@ -37,7 +40,7 @@ impl Fixture {
 
     /// Registers an instance of `orders` in a session of its own.
     fn instance(&self, id: &str) -> (Registration, Client) {
-        let client = self.block_on(Client::builder(self.ensemble.endpoints()).connect()).unwrap();
+        let client = self.block_on(timeouts::client(self.ensemble.endpoints()).connect()).unwrap();
         let instance = Instance::builder("orders").id(id).address("127.0.0.1").port(1);
         (self.block_on(Registry::spring(&client).register(instance)).unwrap(), client)
     }
@@ -61,6 +64,7 @@ fn assert_exit(finished: &Finished, code: i32, error: &str) {
 }
 
 #[test]
+#[ignore = "second tier: without --wait, the command waits only 3 s for the replica"]
 fn a_rejection_is_printed_without_wait_together_with_the_command_that_undoes_it() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
@@ -509,7 +513,7 @@ fn a_replica_that_leaves_during_the_wait_has_not_applied_the_edit() {
 
     for (others, code, message) in [(0, 6, "error: 1 of 1 replicas left"), (1, 0, "warning: 1 of 2 replicas left")] {
         let _other = (others > 0).then(|| fixture.replica("prod", Duration::ZERO, 1));
-        let client = fixture.block_on(Client::builder(fixture.ensemble.endpoints()).connect()).unwrap();
+        let client = fixture.block_on(timeouts::client(fixture.ensemble.endpoints()).connect()).unwrap();
         let _stalled = fixture.block_on(Config::spring(&client).application("orders").debounce(never)).unwrap();
         eventually_blocking("its report", || fixture.json(&["show", "orders"])["replicas"].get(others).map(drop));
         let running = fixture.roll_out(&format!("set orders pool.max={} --health-window 0s", others + 2));
@@ -526,7 +530,7 @@ fn a_replica_that_returns_within_the_health_window_can_reject_the_edit() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "limit=1"]);
     let _instance = fixture.instance("a");
-    let client = fixture.block_on(Client::builder(fixture.ensemble.endpoints()).connect()).unwrap();
+    let client = fixture.block_on(timeouts::client(fixture.ensemble.endpoints()).connect()).unwrap();
     let _stalled = fixture.reader(Config::spring(&client).debounce(Duration::from_secs(3600)), &[]);
     let running = fixture.roll_out(&format!("set orders limit=2O {LONG}"));
     let mut report = fixture.json(&["show", "orders"])["replicas"][0].take();
