@@ -209,7 +209,7 @@ unsafe extern "C" fn connect(fd: c_int, to: *const libc::sockaddr, length: libc:
     socket.peer = to;
     socket.role = Role::Connected { link: id, side: 0 };
     let call = Packet::Call { socket: fd, to, from: socket.local };
-    let end = Side { host, process, fd: Some(ours), keepalive: socket.keepalive, filler_bytes };
+    let end = Side { host, process, fd: Some(ours), keepalive: socket.keepalive, filler_bytes, is_throttled: false };
     // The server has no socket yet, but its host is needed to match cuts.
     let away = network.ports.get(&to.port()).copied();
     let far = away.map(|host| Side {
@@ -218,6 +218,7 @@ unsafe extern "C" fn connect(fd: c_int, to: *const libc::sockaddr, length: libc:
         fd: None,
         keepalive: Keepalive::default(),
         filler_bytes: 0,
+        is_throttled: false,
     });
     let mut link = Link {
         route: Route { client: host, server: away, port: to.port(), is_established: false },

@@ -1,4 +1,4 @@
-//! Simulated TCP connections, with latency, limited bandwidth, dropped packets, hung proxies and resets.
+//! Simulated TCP connections, with latency, flow control, limited bandwidth, dropped packets, hung proxies and resets.
 //!
 //! A socket is one end of a Unix socket pair. This module holds the other end, and delivers what is written to it to the peer after
 //! a random latency. All hosts share one IP address, so the port identifies the host.
@@ -22,6 +22,8 @@ const LATENCY_MIN_NS: u64 = 50_000;
 /// The default time after which the kernel gives up on an unresponsive peer.
 const USER_TIMEOUT_NS: u64 = 900_000_000_000;
 const CHUNK_BYTES: usize = 64 << 10;
+/// How much data can be in flight in one direction before the sender blocks. It is the largest send buffer of Linux.
+const WINDOW_BYTES: usize = 4 << 20;
 
 /// Constant delays of the connections between hosts.
 #[derive(Clone, Debug, Default)]
@@ -129,6 +131,8 @@ struct Side {
     keepalive: Keepalive,
     /// Filler bytes that keep the socket unwritable until it is connected.
     filler_bytes: usize,
+    /// Whether `fd` has left the epoll instance until the window has space again.
+    is_throttled: bool,
 }
 
 enum Packet {
@@ -300,6 +304,7 @@ impl Network {
         let has_news = |link: &Link| {
             link.blocked_since.is_some()
                 || link.flows.iter().any(|flow| flow.front().is_some_and(|(due, _)| *due <= now))
+                || link.ends.iter().flatten().any(|end| end.is_throttled)
                 || link.is_over()
         };
         let links: Vec<u64> = self.links.iter().filter(|(_, link)| has_news(link)).map(|(id, _)| *id).collect();
@@ -308,6 +313,7 @@ impl Network {
                 while let Some(packet) = self.take_due(id, side, now) {
                     self.deliver(id, side, packet, now);
                 }
+                self.resume_sender(id, side, now);
             }
             let link = self.links.get_mut(&id).expect("only this loop removes links");
             if let Some(since) = link.blocked_since {
@@ -380,6 +386,12 @@ impl Network {
         let Some(fd) = end else { return };
         let mut bytes = std::mem::take(&mut self.buffer);
         loop {
+            let link = self.links.get_mut(&id).expect("the link was found above");
+            if link.is_window_full(side) {
+                epoll_remove(self.epoll, fd);
+                link.ends[side].as_mut().expect("the end was found above").is_throttled = true;
+                break;
+            }
             match receive(fd, &mut bytes) {
                 Ok(0) | Err(libc::ECONNRESET) => {
                     epoll_remove(self.epoll, fd);
@@ -391,6 +403,17 @@ impl Network {
             }
         }
         self.buffer = bytes;
+    }
+
+    /// Reads from a throttled end again if its window has space.
+    fn resume_sender(&mut self, id: u64, side: usize, now: u64) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        let Some(Side { fd: Some(fd), is_throttled: true, .. }) = link.ends[side] else { return };
+        if !link.is_window_full(side) {
+            link.ends[side].as_mut().expect("the end was found above").is_throttled = false;
+            epoll_add(self.epoll, fd, id, side);
+            self.read(id, side, now);
+        }
     }
 
     fn deliver(&mut self, id: u64, from: usize, packet: Packet, now: u64) {
@@ -487,7 +510,14 @@ impl Network {
         // SAFETY: the buffer is valid.
         unsafe { system_call(libc::SYS_sendto, [notifier as usize, [1_u8].as_ptr() as usize, 1, FLAGS, 0, 0]) };
         let host = self.ports[&to.port()];
-        let end = Side { host, process, fd: Some(ours), keepalive: Keepalive::default(), filler_bytes: 0 };
+        let end = Side {
+            host,
+            process,
+            fd: Some(ours),
+            keepalive: Keepalive::default(),
+            filler_bytes: 0,
+            is_throttled: false,
+        };
         let link = self.links.get_mut(&id).expect("its connection attempt has just arrived");
         link.ends[1] = Some(end);
         link.route = Route { server: Some(host), is_established: true, ..link.route };
@@ -507,6 +537,11 @@ impl Link {
     fn apply(&mut self, filter: &Filter, now: u64) {
         self.is_filtered = filter.drops(self.route);
         self.blocked_since = (self.drops(0) || self.drops(1)).then(|| self.blocked_since.unwrap_or(now));
+    }
+
+    fn is_window_full(&self, from: usize) -> bool {
+        let length = |(_, packet): &(u64, Packet)| if let Packet::Bytes(bytes) = packet { bytes.len() } else { 0 };
+        self.flows[from].iter().map(length).sum::<usize>() >= WINDOW_BYTES
     }
 
     fn is_open(&self) -> bool {
