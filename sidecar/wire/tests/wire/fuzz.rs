@@ -5,7 +5,7 @@
 //! error. It asserts that no input causes a panic, and that every decoded value survives a round trip.
 //!
 //! It runs for two seconds; `QUORATE_FUZZ_SECONDS=600 cargo test --workspace --test wire -- fuzz` runs longer. It
-//! prints its seed and any failing input, and `QUORATE_FUZZ_SEED` reproduces a run.
+//! prints its seed and any failing input, and `QUORATE_FUZZ_SEED` selects another seed.
 
 use std::{
     collections::HashSet,
@@ -36,7 +36,7 @@ type Stop = (i32, Option<Discriminant<DecodeError>>, usize);
 fn decoders_never_panic_and_round_trip_mutated_input() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let seconds = number("QUORATE_FUZZ_SECONDS").unwrap_or(SECONDS_DEFAULT);
-    let seed = number("QUORATE_FUZZ_SEED").unwrap_or_else(rand::random);
+    let seed = number("QUORATE_FUZZ_SEED").or(number("QUORATE_TEST_SEED")).unwrap_or(1);
     println!("QUORATE_FUZZ_SEED={seed}");
 
     let mut chance = StdRng::seed_from_u64(seed);
