@@ -22,7 +22,10 @@ use quorate_recipes::{
     job::{Outcome, Run},
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
+};
 use serde_json::Value;
 use tokio::{sync::oneshot, task::JoinHandle};
 
@@ -30,7 +33,7 @@ use crate::logs;
 
 /// Starts an ensemble whose session timeouts outlast every test.
 async fn ensemble(members: u8) -> TestEnsemble {
-    TestEnsemble::builder().members(members).tick(Duration::from_secs(10)).start().await.unwrap()
+    TestEnsemble::builder().members(members).tick(timeouts::TICK).start().await.unwrap()
 }
 
 async fn client(ensemble: &TestEnsemble) -> Client {
@@ -99,7 +102,7 @@ async fn listed(view: &ServiceView, mut expected: Vec<&str>) {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instance_is_out_of_service_before_the_server_stops_and_deregistered_after() {
     let ensemble = ensemble(1).await;
     let caller = client(&ensemble).await;
@@ -131,7 +134,7 @@ async fn instance_is_out_of_service_before_the_server_stops_and_deregistered_aft
     assert!(owner.get("/").await.is_err(), "the client is closed");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_runs_during_an_outage_and_registers_afterwards() {
     let mut ensemble = ensemble(1).await;
     ensemble.kill(1);
@@ -155,7 +158,7 @@ async fn service_runs_during_an_outage_and_registers_afterwards() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_restarted_elsewhere_replaces_its_old_instance_immediately() {
     let ensemble = ensemble(1).await;
     let caller = client(&ensemble).await;
@@ -173,7 +176,7 @@ async fn service_restarted_elsewhere_replaces_its_old_instance_immediately() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn two_live_instances_with_the_same_id_are_both_listed() {
     let ensemble = ensemble(1).await;
     let caller = client(&ensemble).await;
@@ -193,7 +196,7 @@ async fn two_live_instances_with_the_same_id_are_both_listed() {
     first.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn run_abandons_a_hung_server_and_returns_the_error_of_a_failed_one() {
     let ensemble = ensemble(1).await;
     let stop = CancellationToken::new();
@@ -212,7 +215,7 @@ async fn run_abandons_a_hung_server_and_returns_the_error_of_a_failed_one() {
     assert!(matches!(nowhere, Err(AppError::Discovery(_))), "{nowhere:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn background_tasks_finish_before_the_client_closes() {
     let ensemble = ensemble(1).await;
     let caller = client(&ensemble).await;
@@ -232,12 +235,12 @@ async fn background_tasks_finish_before_the_client_closes() {
     assert!(caller.exists("/handed-over").linearizable().await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn discovery_works_through_an_observer_outage_and_clients_return_to_it() {
     /// The member ID that the session list reports for clients of any observer.
     const OBSERVER: u32 = 255;
     let builder = TestEnsemble::builder().members(1).observers(1);
-    let mut ensemble = builder.tick(Duration::from_secs(10)).start().await.unwrap();
+    let mut ensemble = builder.tick(timeouts::TICK).start().await.unwrap();
     let admin = quorate::Admin::new(ensemble.endpoint(1)).unwrap();
     let at_the_observer = async |count| {
         while admin.sessions().await.unwrap().iter().filter(|session| session.member == OBSERVER).count() < count {
@@ -298,7 +301,7 @@ async fn set_status(operator: &Client, status: Status) {
     edit(operator, |node| node["payload"]["metadata"]["instance_status"] = status.as_str().into()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_warms_up_before_it_is_ready() {
     let ensemble = ensemble(1).await;
     let view = view(&client(&ensemble).await).await;
@@ -314,7 +317,7 @@ async fn service_warms_up_before_it_is_ready() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn check_changes_the_status_only_at_its_thresholds() {
     let ensemble = ensemble(1).await;
     // Each run of the check receives its result through this channel, so the next run shows that one was applied.
@@ -342,7 +345,7 @@ async fn check_changes_the_status_only_at_its_thresholds() {
     soon("the script", run).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn check_that_hangs_or_panics_fails() {
     let ensemble = ensemble(1).await;
     let view = view(&client(&ensemble).await).await;
@@ -357,7 +360,7 @@ async fn check_that_hangs_or_panics_fails() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn callers_use_unhealthy_instances_only_if_none_is_up() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;
@@ -392,7 +395,7 @@ async fn callers_use_unhealthy_instances_only_if_none_is_up() {
     tokio::join!(first.end(), second.end());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn operator_outranks_health_checks_and_the_application() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;
@@ -422,7 +425,7 @@ async fn operator_outranks_health_checks_and_the_application() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn out_of_service_survives_a_restart_with_the_same_id() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;
@@ -451,7 +454,7 @@ async fn out_of_service_survives_a_restart_with_the_same_id() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn operator_is_obeyed_without_access_to_the_override_node() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;
@@ -467,7 +470,7 @@ async fn operator_is_obeyed_without_access_to_the_override_node() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn status_works_with_a_payload_that_has_no_metadata() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;
@@ -490,7 +493,7 @@ async fn status_works_with_a_payload_that_has_no_metadata() {
     service.end().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn replica_gives_up_its_leadership_while_it_is_out_of_service() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;
@@ -539,7 +542,7 @@ fn advertised_address_can_set_the_port() {
     assert_eq!(uri(instance.address("10.0.0.1")), format!("http://10.0.0.1:{port}"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_service_can_become_ready_without_the_ensemble_and_registers_later() {
     let mut ensemble = ensemble(1).await;
     ensemble.kill(1);
@@ -557,7 +560,7 @@ async fn a_service_can_become_ready_without_the_ensemble_and_registers_later() {
     service.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn shutdown_keeps_the_session_open_while_blocked_code_holds_a_lock() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -586,7 +589,7 @@ async fn shutdown_keeps_the_session_open_while_blocked_code_holds_a_lock() {
 }
 
 #[cfg(unix)]
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn sigterm_terminates_a_service_that_does_not_handle_signals() {
     use std::os::unix::process::ExitStatusExt;
 
@@ -608,7 +611,7 @@ async fn sigterm_terminates_a_service_that_does_not_handle_signals() {
     soon("the signal", service.app.leaving().cancelled()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn readiness_decides_who_starts_a_run_but_does_not_stop_one() {
     let ensemble = ensemble(1).await;
     let operator = client(&ensemble).await;

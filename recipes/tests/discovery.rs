@@ -1,6 +1,6 @@
 //! Service registration and discovery against real members.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, future::join_all};
 use quorate::{Acl, ChangeReason, Client, DataEvent, Error, Node, Permissions, RetryPolicy, SessionId, clock::Clock};
@@ -9,7 +9,10 @@ use quorate_recipes::discovery::{
     Random, Registration, RegistrationState, Registry, RoundRobin, ServiceSummary, ServiceView, Status, Target,
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    wait::eventually_blocking,
+    wait::{PATIENCE, eventually, soon},
+};
 use serde_json::Value;
 
 use crate::logs;
@@ -123,7 +126,7 @@ impl Drop for Provider {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registered_instances_are_discovered_and_load_balanced() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -176,7 +179,7 @@ async fn registered_instances_are_discovered_and_load_balanced() {
     ensemble.shutdown().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unknown_service_has_an_empty_view() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -192,7 +195,7 @@ async fn unknown_service_has_an_empty_view() {
     soon("the first instance", view.wait_for(1, PATIENCE)).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn crashed_instance_is_removed_only_when_its_session_expires() {
     let ensemble = ensemble(1).await;
     let mut provider = Provider::start(&ensemble, Duration::from_secs(2), payments("a", 8001)).await;
@@ -223,7 +226,7 @@ async fn crashed_instance_is_removed_only_when_its_session_expires() {
     assert!(matches!(next(&mut changes).await, Change::Removed(instance) if instance.id() == "a"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_resumed_session_never_makes_an_instance_flap() {
     let mut ensemble = ensemble(3).await;
     let provider = client(&ensemble).await;
@@ -262,7 +265,7 @@ async fn a_resumed_session_never_makes_an_instance_flap() {
     assert_eq!((stat.czxid, stat.mzxid), (born.czxid, born.mzxid));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn after_a_lost_session_an_instance_is_registered_again_under_its_id() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -283,7 +286,7 @@ async fn after_a_lost_session_an_instance_is_registered_again_under_its_id() {
     assert_eq!(view.instances()[0].id(), "a");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instances_that_deregister_together_get_no_grace_period() {
     let mut ensemble = TestEnsemble::builder().members(1).observers(1).start().await.unwrap();
     let provider = Client::builder([ensemble.endpoint(1)]).connect().await.unwrap();
@@ -305,7 +308,7 @@ async fn instances_that_deregister_together_get_no_grace_period() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn earlier_deregistrations_do_not_explain_an_expired_session() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -324,7 +327,7 @@ async fn earlier_deregistrations_do_not_explain_an_expired_session() {
     assert!(!view.freshness().is_fresh());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn one_of_several_instances_is_retained_if_the_caller_has_lost_its_session_too() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -341,7 +344,7 @@ async fn one_of_several_instances_is_retained_if_the_caller_has_lost_its_session
     assert_eq!(view.instances().len(), 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn one_of_several_instances_is_retained_if_the_caller_has_nearly_lost_its_session() {
     let timeout = Duration::from_secs(40);
     let ensemble = TestEnsemble::builder().members(1).tick(timeout / 20).start().await.unwrap();
@@ -364,7 +367,7 @@ async fn one_of_several_instances_is_retained_if_the_caller_has_nearly_lost_its_
     assert!(lease.is_live());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deregistration_preserves_a_service_node_with_data_or_an_acl() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -381,7 +384,7 @@ async fn deregistration_preserves_a_service_node_with_data_or_an_acl() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grace_period_hides_instances_that_vanish_together_and_return() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -406,7 +409,7 @@ async fn grace_period_hides_instances_that_vanish_together_and_return() {
     assert!(view.freshness().is_fresh());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deleted_instance_is_registered_again_unless_it_was_disabled() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -420,12 +423,7 @@ async fn deleted_instance_is_registered_again_unless_it_was_disabled() {
     let mut off = json(&node.unwrap());
     off["enabled"] = false.into();
     operator.set(&path("a"), off.to_string()).await.unwrap();
-    soon("the registration to see the edit", async {
-        while registration.instance().is_enabled() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("the registration to see the edit", async || !registration.instance().is_enabled()).await;
     operator.delete(&path("a")).await.unwrap();
     state_when(&registration, |state| state == RegistrationState::Evicted).await;
     assert_eq!(operator.exists(&path("a")).await.unwrap(), None);
@@ -438,7 +436,7 @@ async fn deleted_instance_is_registered_again_unless_it_was_disabled() {
     assert_eq!(registration.state(), RegistrationState::Registered);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn operators_weight_and_status_survive_an_update() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -451,12 +449,7 @@ async fn operators_weight_and_status_survive_an_update() {
     changed["payload"]["metadata"]["instance_status"] = "OUT_OF_SERVICE".into();
     changed["payload"]["metadata"]["zone"] = "us-1".into();
     let set = operator.set(&path("a"), changed.to_string()).await.unwrap();
-    soon("the registration to see the edit", async {
-        while registration.instance().weight() != 1 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("the registration to see the edit", async || registration.instance().weight() == 1).await;
 
     soon("an update", registration.update(|instance| instance.tag("blue"))).await.unwrap();
     let node = operator.get(&path("a")).linearizable().await.unwrap();
@@ -473,7 +466,7 @@ async fn operators_weight_and_status_survive_an_update() {
     assert_eq!(json(&node)["payload"]["metadata"]["instance_status"], "UP");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn concurrent_updates_are_batched_into_one_write() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -490,7 +483,7 @@ async fn concurrent_updates_are_batched_into_one_write() {
     assert!(matches!(renamed, DiscoveryError::Instance(_)), "{renamed:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn update_closure_can_read_the_registration_and_keeps_concurrent_edits() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -501,11 +494,7 @@ async fn update_closure_can_read_the_registration_and_keeps_concurrent_edits() {
 
     let update = registration.update(|instance| {
         tokio::spawn(async move { operator.set(&path("a"), changed.to_string()).await.unwrap() });
-        let patience = Instant::now() + PATIENCE;
-        while registration.instance().weight() != 1 {
-            assert!(Instant::now() < patience, "the registration was not notified");
-            std::thread::yield_now();
-        }
+        eventually_blocking("the registration to see the edit", || registration.instance().weight() == 1);
         instance.tag("blue")
     });
     soon("the update", update).await.unwrap();
@@ -515,7 +504,7 @@ async fn update_closure_can_read_the_registration_and_keeps_concurrent_edits() {
     assert_eq!((&metadata["weight"], &metadata["tags"]), (&"1".into(), &"blue".into()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn rejected_update_leaves_the_instance_unchanged() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -541,7 +530,7 @@ async fn rejected_update_leaves_the_instance_unchanged() {
     assert!(registration.error().is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn exceeded_quota_is_reported_and_registration_resumes_when_it_is_lifted() {
     let ensemble = ensemble(1).await;
@@ -562,12 +551,7 @@ async fn exceeded_quota_is_reported_and_registration_resumes_when_it_is_lifted()
     let born = operator.get(&path("a")).await.unwrap().stat.czxid;
     operator.set(limits, "count=-1,bytes=-1;countHardLimit=2").await.unwrap();
     ensemble.expire_session(session(&provider).0).await.unwrap();
-    soon("the registration to report an error", async {
-        while first.error().is_none() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("the registration to report an error", async || first.error().is_some()).await;
     assert_eq!(first.state(), RegistrationState::Pending);
     operator.delete(limits).await.unwrap();
     node_when(&operator, "a", "the return", |node| node.is_some_and(|node| node.stat.czxid > born)).await;
@@ -575,7 +559,7 @@ async fn exceeded_quota_is_reported_and_registration_resumes_when_it_is_lifted()
     assert!(first.error().is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn update_during_a_path_conflict_returns_an_error_and_applies_later() {
     let ensemble = ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -603,7 +587,7 @@ async fn update_during_a_path_conflict_returns_an_error_and_applies_later() {
     assert_eq!((&metadata["weight"], &metadata["instance_status"]), (&"5".into(), &"OUT_OF_SERVICE".into()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn conflict_policy_fails_waits_or_steals_the_path() {
     let ensemble = ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -637,7 +621,7 @@ async fn conflict_policy_fails_waits_or_steals_the_path() {
     assert_eq!(json(&other.get(&path("a")).linearizable().await.unwrap())["port"], 8004);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stale_node_of_the_same_process_is_awaited_even_with_on_conflict_fail() {
     let ensemble = ensemble(1).await;
     let mut predecessor = Provider::start(&ensemble, Duration::from_secs(2), payments("a", 8001)).await;
@@ -651,7 +635,7 @@ async fn stale_node_of_the_same_process_is_awaited_even_with_on_conflict_fail() 
     assert_eq!(client.get(&path("a")).await.unwrap().stat.ephemeral_owner, Some(session(&client)));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn drain_removes_an_instance_from_views_before_its_node_is_deleted() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -669,15 +653,10 @@ async fn drain_removes_an_instance_from_views_before_its_node_is_deleted() {
     soon("the end", registration.deregister()).await.unwrap();
     assert_eq!(consumer.exists(&path("a")).linearizable().await.unwrap(), None);
     // The instance was drained first, so no grace period applies.
-    soon("an empty list", async {
-        while !view.all().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("an empty list", async || view.all().is_empty()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn dropping_a_registration_or_closing_its_client_deregisters() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -704,7 +683,7 @@ async fn dropping_a_registration_or_closing_its_client_deregisters() {
     assert!(matches!(ended, DiscoveryError::Ended), "{ended:?}");
 }
 
-#[test]
+#[quorate_testkit::test]
 fn instance_is_deregistered_when_a_program_exits_without_closing() {
     let members = tokio::runtime::Runtime::new().unwrap();
     let ensemble = members.block_on(ensemble(1));
@@ -721,7 +700,7 @@ fn instance_is_deregistered_when_a_program_exits_without_closing() {
     assert_eq!(left.unwrap(), None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_instance_node_does_not_affect_others() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -746,7 +725,7 @@ async fn invalid_instance_node_does_not_affect_others() {
     assert_eq!(view.skipped(), 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unreadable_instance_does_not_affect_others() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -767,7 +746,7 @@ async fn unreadable_instance_does_not_affect_others() {
     assert!(view.freshness().is_fresh());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instance_is_omitted_if_the_filter_panics() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -782,7 +761,7 @@ async fn instance_is_omitted_if_the_filter_panics() {
     assert_eq!(ids, ["b"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn owner_restores_a_node_that_another_process_overwrote() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -800,7 +779,7 @@ async fn owner_restores_a_node_that_another_process_overwrote() {
     assert_eq!((&node["port"], &node["payload"]["metadata"]["instance_status"]), (&8001.into(), &"UP".into()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn owner_restores_a_node_with_malformed_data() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -815,7 +794,7 @@ async fn owner_restores_a_node_with_malformed_data() {
     assert_eq!(after.data, before.data);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn drain_returns_even_if_the_path_is_stolen_or_the_ensemble_is_down() {
     let ensemble = ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -832,7 +811,7 @@ async fn drain_returns_even_if_the_path_is_stolen_or_the_ensemble_is_down() {
     assert!(matches!(untold, DiscoveryError::NotTold { .. }), "{untold:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registry_without_metadata_drains_by_disabling_the_instance() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -845,15 +824,10 @@ async fn registry_without_metadata_drains_by_disabling_the_instance() {
 
     let node = client.get("/discovery/payments/a").await.unwrap();
     assert_eq!((&json(&node)["payload"], &json(&node)["enabled"]), (&Value::Null, &false.into()));
-    soon("an empty view", async {
-        while !view.instances().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("an empty view", async || view.instances().is_empty()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn view_keeps_its_instances_during_an_outage() {
     let mut ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -862,26 +836,16 @@ async fn view_keeps_its_instances_during_an_outage() {
     soon("the instance", view.wait_for(1, PATIENCE)).await.unwrap();
 
     ensemble.kill(1);
-    soon("a stale view", async {
-        while view.freshness().is_fresh() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("a stale view", async || !view.freshness().is_fresh()).await;
     assert_eq!(view.instances().len(), 1);
     assert!(view.balancer(RoundRobin).pick().is_ok());
 
     ensemble.restart(1).await.unwrap();
-    soon("the view to be fresh again", async {
-        while !view.freshness().is_fresh() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("the view to be fresh again", async || view.freshness().is_fresh()).await;
     assert_eq!(view.instances().len(), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn timed_out_registration_leaves_no_node() {
     let mut ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -898,7 +862,7 @@ async fn timed_out_registration_leaves_no_node() {
     assert_eq!(observer.exists("/services").linearizable().await.unwrap(), None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn opening_a_view_times_out_according_to_the_retry_policy() {
     let mut ensemble = ensemble(1).await;
     let moment = RetryPolicy::builder().max_elapsed(Duration::from_millis(200)).build().unwrap();
@@ -910,7 +874,7 @@ async fn opening_a_view_times_out_according_to_the_retry_policy() {
     assert!(matches!(&late, DiscoveryError::Client(error) if matches!(**error, Error::Timeout { .. })), "{late:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiting_for_a_conflicting_path_times_out() {
     let ensemble = ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -925,7 +889,7 @@ async fn waiting_for_a_conflicting_path_times_out() {
     assert_eq!(json(&holder.get(&path("a")).await.unwrap())["port"], 8001);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deregistration_during_an_outage_returns_when_the_session_expires() {
     let mut ensemble = ensemble(1).await;
     let (clock, skew) = Clock::skewed();
@@ -961,7 +925,7 @@ async fn deregistration_during_an_outage_returns_when_the_session_expires() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn timed_out_update_and_deregistration_continue_in_the_background() {
     let mut ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -988,7 +952,7 @@ async fn timed_out_update_and_deregistration_continue_in_the_background() {
     node_when(&observer, "a", "the end of the instance", |node| node.is_none()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn retry_picks_another_instance_and_balancers_share_failures() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -1025,7 +989,7 @@ async fn retry_picks_another_instance_and_balancers_share_failures() {
     assert_eq!(other.pick_other(&second).unwrap().instance().id(), "a");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn disabled_or_zero_weight_instance_is_out_of_service_until_reverted() {
     let ensemble = ensemble(1).await;
     let provider = client(&ensemble).await;
@@ -1048,12 +1012,7 @@ async fn disabled_or_zero_weight_instance_is_out_of_service_until_reverted() {
         // Spring checks only the status, so the registration must update it.
         let is_off = |node: Option<&Node>| node.is_some_and(|node| status(node) == "OUT_OF_SERVICE");
         node_when(&operator, "a", "the new status", is_off).await;
-        soon("an empty view", async {
-            while !view.instances().is_empty() {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await;
+        eventually("an empty view", async || view.instances().is_empty()).await;
         // The service cannot re-enable the instance by setting its status.
         soon("an update", registration.set_status(Status::Up)).await.unwrap();
         assert_eq!(status(&operator.get(&path("a")).linearizable().await.unwrap()), "OUT_OF_SERVICE");
@@ -1064,7 +1023,7 @@ async fn disabled_or_zero_weight_instance_is_out_of_service_until_reverted() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instance_with_an_unusable_address_is_listed_but_not_called() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -1101,7 +1060,7 @@ async fn status_when(view: &ServiceView, status: Status, reason: Option<&str>) {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_revision_is_the_zxid_of_the_latest_change() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -1123,7 +1082,7 @@ async fn the_revision_is_the_zxid_of_the_latest_change() {
     assert!(soon("the view to close", view.changed_since(removed)).await.is_err());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_list_of_services_follows_instances_tags_and_nested_names() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -1149,7 +1108,7 @@ async fn the_list_of_services_follows_instances_tags_and_nested_names() {
     listed(r#"Shop 0/0 [];payments 1/1 ["blue"];"#).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_override_outranks_health_and_applies_to_the_next_registration() {
     let ensemble = ensemble(1).await;
     let owner = Registry::spring(&client(&ensemble).await);
@@ -1182,7 +1141,7 @@ async fn an_override_outranks_health_and_applies_to_the_next_registration() {
     assert!(registration.instance().is_up());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_the_named_session_is_replaced() {
     let ensemble = ensemble(1).await;
     let old = client(&ensemble).await;
@@ -1197,7 +1156,7 @@ async fn only_the_named_session_is_replaced() {
     assert_eq!(new.get(&path("a")).await.unwrap().stat.ephemeral_owner, Some(session(&new)));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_view_starts_from_its_cache_and_catches_up() {
     let mut ensemble = ensemble(1).await;
     let cache = tempfile::tempdir().unwrap();
@@ -1224,7 +1183,7 @@ async fn grant(client: &Client, paths: &str) {
     client.admin().set_access(&policy, None).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_denied_registration_reports_the_denial_and_succeeds_once_it_is_granted() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -1249,7 +1208,7 @@ async fn a_denied_registration_reports_the_denial_and_succeeds_once_it_is_grante
     assert_eq!(logs::count(&["registration was rejected", &path("denied")]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_registration_waits_for_an_unreadable_node_of_another_owner() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -1261,7 +1220,7 @@ async fn a_registration_waits_for_an_unreadable_node_of_another_owner() {
     assert!(matches!(waited, Err(DiscoveryError::Timeout { .. })), "{waited:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_unreadable_override_is_logged_once_and_applies_when_it_is_granted() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -1284,7 +1243,7 @@ async fn an_unreadable_override_is_logged_once_and_applies_when_it_is_granted() 
     assert_eq!(logs::count(&["failed to read the status override", override_path]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_at_the_path_of_a_service_is_not_an_instance() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -1297,7 +1256,7 @@ async fn a_lock_at_the_path_of_a_service_is_not_an_instance() {
     assert_eq!(Discovery::spring(&client).watch_services().await.unwrap().get("payments").unwrap().instances, 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_a_view_with_a_balancer_warns_that_it_calls_failing_instances() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -1316,7 +1275,7 @@ async fn only_a_view_with_a_balancer_warns_that_it_calls_failing_instances() {
     assert_eq!(logs::count(&["no instance is up", "service=failing"]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn error_of_a_balancer_says_that_its_view_is_stale() {
     let mut ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

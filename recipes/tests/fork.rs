@@ -19,7 +19,7 @@ fn assert_fails<T, E: Display>(call: impl IntoFuture<Output = Result<T, E>>) {
     assert!(error.contains("before a fork"), "{error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn calls_fail_instead_of_waiting_for_the_threads_of_the_parent() {
     let ensemble = TestEnsemble::start(1).await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();

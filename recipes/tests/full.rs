@@ -9,7 +9,10 @@ use std::time::Duration;
 use quorate::{Client, RetryPolicy};
 use quorate_recipes::{CancellationToken, Instance, Job, Partitions, Registry, Result, discovery::HealthStatus};
 use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
+};
 
 use crate::logs;
 
@@ -22,7 +25,7 @@ async fn start() -> (TestEnsemble, Client) {
 
 async fn start_with(builder: TestEnsembleBuilder) -> (TestEnsemble, Client) {
     logs::capture();
-    let ensemble = builder.members(1).tick(Duration::from_secs(3)).start().await.unwrap();
+    let ensemble = builder.members(1).tick(timeouts::TICK).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).retry(RetryPolicy::never());
     (ensemble, client.connect().await.unwrap())
 }
@@ -52,7 +55,7 @@ async fn run_job_once(client: &Client, path: &str) -> Result<()> {
     run.await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_new_job_waits_for_space_for_its_node() {
     let (ensemble, client) = start().await;
     let path = "/jobs/full-new";
@@ -61,7 +64,7 @@ async fn a_new_job_waits_for_space_for_its_node() {
     resumes(path, run_job_once(&client, path), async { ensemble.clear_disk(1).unwrap() }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_job_resumes_when_its_record_fits() {
     let (_ensemble, client) = start().await;
     let path = "/jobs/full-record";
@@ -72,7 +75,7 @@ async fn a_job_resumes_when_its_record_fits() {
     resumes(path, run_job_once(&client, path), async { _ = client.set(path, "{}").await.unwrap() }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn partitions_resume_when_the_assignment_fits() {
     let (_ensemble, client) = start().await;
     let path = "/full-partitions";
@@ -90,7 +93,7 @@ async fn partitions_resume_when_the_assignment_fits() {
     resumes(path, run, async { client.delete(&format!("{path}/members/a")).await.unwrap() }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_rejected_change_of_health_is_written_later() {
     let (ensemble, client) = start().await;
     let instance = Instance::builder("full").id("a").address("127.0.0.1").port(8001);
@@ -107,7 +110,7 @@ async fn a_rejected_change_of_health_is_written_later() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_mutex_is_released_on_a_full_disk() {
     for level in [6, 7] {
         let (ensemble, client) = start_with(TestEnsemble::builder().feature_level(level)).await;

@@ -15,7 +15,10 @@ use quorate::{
 };
 use quorate_recipes::{CancellationToken, Config, Election, Instance, Locks, Registry};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
+};
 
 use crate::logs;
 
@@ -49,10 +52,10 @@ impl Recorder for Recorded {
 
 /// Starts one member. The default tick would limit sessions to 2 s, which a pause of a busy machine can exceed.
 async fn start() -> TestEnsemble {
-    TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).start().await.unwrap()
+    timeouts::ensemble(1).start().await.unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holdings_are_measured_and_listed_until_released_or_lost() {
     let ensemble = start().await;
     let book = Recorded::default();
@@ -89,7 +92,7 @@ async fn holdings_are_measured_and_listed_until_released_or_lost() {
     assert_eq!(client.holdings().iter().map(|holding| holding.kind).collect::<Vec<_>>(), ["config"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "reads /proc")]
 async fn lost_leadership_is_counted_if_the_task_notices_it_before_the_monitor() {
     logs::capture();
     let ensemble = start().await;
@@ -112,7 +115,7 @@ async fn lost_leadership_is_counted_if_the_task_notices_it_before_the_monitor() 
     eventually("the warning", async || logs::count(&warning) == 1).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_timeouts_are_counted_without_their_key() {
     let ensemble = start().await;
     let book = Recorded::default();
@@ -128,7 +131,7 @@ async fn lock_timeouts_are_counted_without_their_key() {
     assert!(book.0.lock().unwrap().keys().all(|series| !series.contains("order-42")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn mistakes_with_a_unix_socket_are_logged() {
     logs::capture();
     let ensemble = start().await;
@@ -140,7 +143,7 @@ async fn mistakes_with_a_unix_socket_are_logged() {
     eventually("the warning", async || logs::count(&["WARN", "no crash detection", "/missing/"]) > 0).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn counters_of_alerts_exist_before_their_first_event() {
     let ensemble = start().await;
     let recorder = quorate::metrics::PrometheusRecorder::default();
@@ -172,7 +175,7 @@ async fn counters_of_alerts_exist_before_their_first_event() {
 }
 
 /// A service can have a root for each tenant, and a recorder limits the number of series.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unnamed_locks_use_one_series_for_successful_work() {
     let ensemble = start().await;
     let recorder = quorate::metrics::PrometheusRecorder::default();

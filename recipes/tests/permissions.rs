@@ -18,7 +18,10 @@ use quorate_recipes::{
     task,
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
+};
 use tokio::sync::mpsc;
 
 use crate::logs;
@@ -98,17 +101,17 @@ async fn views_are_stale_while_denied_and_catch_up(observers: u8) {
     assert_eq!(view.instances().iter().map(|one| one.id().to_owned()).collect::<Vec<_>>(), ["new"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn views_on_a_member_are_stale_while_denied_and_catch_up() {
     views_are_stale_while_denied_and_catch_up(0).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn views_on_an_observer_are_stale_while_denied_and_catch_up() {
     views_are_stale_while_denied_and_catch_up(1).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_view_follows_acl_changes() {
     let setup = Setup::start(0).await;
     setup.other.set("/prices/tea", "1").or_create().await.unwrap();
@@ -126,7 +129,7 @@ async fn a_view_follows_acl_changes() {
     eventually("a fresh cache", async || cache.freshness().is_fresh()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_setting_that_an_acl_hides_is_stale_instead_of_falling_back() {
     let setup = Setup::start(0).await;
     setup.other.set("/config/application/db/host", "shared").or_create().await.unwrap();
@@ -147,7 +150,7 @@ async fn a_setting_that_an_acl_hides_is_stale_instead_of_falling_back() {
     eventually("the deletion", async || config.freshness().is_fresh() && host() == "shared").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_settings_report_catches_up_soon_after_a_denial() {
     let setup = Setup::start(0).await;
     setup.other.set("/config/web/size", "1").or_create().await.unwrap();
@@ -167,7 +170,7 @@ async fn a_settings_report_catches_up_soon_after_a_denial() {
     tokio::time::timeout(Duration::from_secs(30), reported).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_watch_reports_a_new_node_that_it_may_not_read() {
     let setup = Setup::start(0).await;
     let mut states = setup.web.watch("/node").data();
@@ -178,7 +181,7 @@ async fn a_watch_reports_a_new_node_that_it_may_not_read() {
     assert!(matches!(soon("the denial", states.next()).await, Some(Err(NoAuth { .. }))));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn denied_holders_lose_and_free_their_locks_although_the_permission_never_returns() {
     let setup = Setup::start(0).await;
     let web = &setup.web;
@@ -201,7 +204,7 @@ async fn denied_holders_lose_and_free_their_locks_although_the_permission_never_
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_denied_waiter_fails_and_leaves_the_queue() {
     let setup = Setup::start(0).await;
     let holder = Mutex::new(&setup.other, "/lock").unwrap().lock().await.unwrap();
@@ -218,7 +221,7 @@ async fn a_denied_waiter_fails_and_leaves_the_queue() {
 }
 
 /// This is the cleanup of a caller that gives up before it has learned the names of its nodes.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn denied_session_removes_its_entry_by_prefix_and_learns_of_no_other() {
     let setup = Setup::start(0).await;
     let Setup { web, other, .. } = &setup;
@@ -235,7 +238,7 @@ async fn denied_session_removes_its_entry_by_prefix_and_learns_of_no_other() {
     assert!(matches!(web.children("/lock").await, Err(NoAuth { .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_holder_that_may_not_read_its_node_notices_an_eviction() {
     let setup = Setup::start(0).await;
     let guard = Mutex::new(&setup.web, "/lock").unwrap().lock().await.unwrap();
@@ -247,11 +250,10 @@ async fn a_holder_that_may_not_read_its_node_notices_an_eviction() {
     assert_eq!(soon("the loss", guard.lost()).await, LostReason::NodeDeleted);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn denied_cleanup_is_reported_and_finishes_when_the_permission_returns() {
     // Before feature level 5, an ACL can deny the deletion of a session's own nodes.
-    let ensemble =
-        TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).feature_level(4).start().await.unwrap();
+    let ensemble = timeouts::ensemble(1).feature_level(4).start().await.unwrap();
     let builder = || Client::builder(ensemble.endpoints()).session_timeout(PATIENCE);
     let web = builder().connect().await.unwrap();
     let other = builder().auth("digest", "other:secret");
@@ -275,7 +277,7 @@ async fn denied_cleanup_is_reported_and_finishes_when_the_permission_returns() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_registration_recovers_from_a_denial_and_can_deregister_during_one() {
     let setup = Setup::start(0).await;
     let registration = Registry::spring(&setup.web).register(stock("a")).await.unwrap();
@@ -293,7 +295,7 @@ async fn a_registration_recovers_from_a_denial_and_can_deregister_during_one() {
     assert_eq!(setup.other.exists(&path).await.unwrap(), None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
     let setup = Setup::start(0).await;
     let web = &setup.web;
@@ -354,7 +356,7 @@ async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
     logs::capture();
@@ -400,7 +402,7 @@ async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn partition_restarts_only_as_a_member_of_the_group_after_a_replaced_token() {
     let setup = Setup::start(0).await;
@@ -433,7 +435,7 @@ async fn partition_restarts_only_as_a_member_of_the_group_after_a_replaced_token
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_adopts_a_renewed_token_on_its_preferred_endpoint_without_a_warning() {
     logs::capture();
     let setup = Setup::start(1).await;
@@ -460,7 +462,7 @@ async fn session_adopts_a_renewed_token_on_its_preferred_endpoint_without_a_warn
     assert_eq!(logs::count(&["WARN", "the token file has changed"]), 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn unusable_token_file_is_reported_and_interrupts_nothing() {
     logs::capture();
@@ -479,7 +481,7 @@ async fn unusable_token_file_is_reported_and_interrupts_nothing() {
     assert!(futures_util::poll!(states.next()).is_pending());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn liveness_lists_a_stopped_job_once() {
     let setup = Setup::start(0).await;
     setup.grant("/elsewhere").await;
@@ -504,7 +506,7 @@ async fn liveness_lists_a_stopped_job_once() {
 }
 
 /// With the default retry policy, the campaign itself fails only after more than a minute.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn task_is_reported_as_denied_soon_after_its_token_is_revoked() {
     let setup = Setup::start(0).await;
     let election = Election::builder(&setup.web, "/election").build().unwrap();
@@ -523,7 +525,7 @@ async fn task_is_reported_as_denied_soon_after_its_token_is_revoked() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
     let setup = Setup::start(0).await;
@@ -576,7 +578,7 @@ async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
     Box::pin(service).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_partition_that_may_not_be_owned_is_reported() {
     let setup = Setup::start(0).await;
     setup.other.create("/partitions/owners/a").parents().await.unwrap();
@@ -596,7 +598,7 @@ async fn a_partition_that_may_not_be_owned_is_reported() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_election_observer_reports_a_denial_and_catches_up() {
     let setup = Setup::start(0).await;
     let candidate = |client, id| Election::builder(client, "/election").id(id).build().unwrap();
@@ -615,7 +617,7 @@ async fn an_election_observer_reports_a_denial_and_catches_up() {
     );
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_revoked_token_makes_views_stale_and_does_not_start_from_a_cache_file() {
     let Setup { ensemble, other, .. } = &Setup::start(0).await;
     let directory = tempfile::tempdir().unwrap();
@@ -645,7 +647,7 @@ async fn a_revoked_token_makes_views_stale_and_does_not_start_from_a_cache_file(
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn optional_settings_and_views_fail_if_they_are_denied() {
     let setup = Setup::start(0).await;
     setup.grant("/elsewhere").await;

@@ -58,7 +58,7 @@ async fn advance_zxid(client: &Client) {
     futures_util::future::join_all((0..200).map(|_| client.set("/", "").into_future())).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instances_register_again_while_their_client_waits_for_locks() {
     let mut ensemble = start(1).await;
     let client = connect(&ensemble).await;
@@ -82,7 +82,7 @@ async fn instances_register_again_while_their_client_waits_for_locks() {
 }
 
 /// The report's node is not created in the old session, and must not be created before the wait is over.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn task_that_fails_during_the_outage_does_not_block_the_next_session() {
     let mut ensemble = start(1).await;
     let client = connect(&ensemble).await;
@@ -120,7 +120,7 @@ async fn task_that_fails_during_the_outage_does_not_block_the_next_session() {
     assert!(client.session().unwrap().is_in_lease_wait(), "the writes waited for the old leases");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn tree_retains_instances_until_the_lease_wait_is_over() {
     let mut ensemble = start(1).await;
     let crashed = connect(&ensemble).await;
@@ -146,7 +146,7 @@ async fn tree_retains_instances_until_the_lease_wait_is_over() {
     eventually("an empty view", async || ids(&view).is_empty() && view.freshness().is_fresh()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deleting_a_retained_copy_removes_its_instance_from_views() {
     let mut ensemble = start(1).await;
     let crashed = connect(&ensemble).await;
@@ -163,7 +163,7 @@ async fn deleting_a_retained_copy_removes_its_instance_from_views() {
     assert!(client.session().unwrap().is_in_lease_wait());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn view_without_a_grace_period_keeps_instances_during_the_lease_wait() {
     let mut ensemble = start(1).await;
     let provider = connect(&ensemble).await;
@@ -182,7 +182,7 @@ async fn view_without_a_grace_period_keeps_instances_during_the_lease_wait() {
 }
 
 /// The recovered state lacks `late`, and has `stopped`, which the callers know to be gone.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn views_keep_their_own_instances_rather_than_those_of_an_older_state() {
     let mut ensemble = start(3).await;
@@ -214,7 +214,7 @@ async fn views_keep_their_own_instances_rather_than_those_of_an_older_state() {
     eventually("a fresh list", async || list.get("stock").unwrap().up == 1 && list.freshness().is_fresh()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn locks_keep_their_time_limits_during_the_lease_wait() {
     let mut ensemble = start(1).await;
     ensemble.recover(1).await.unwrap();
@@ -244,7 +244,7 @@ async fn locks_keep_their_time_limits_during_the_lease_wait() {
     soon("the lock", mutex.lock().into_future()).await.unwrap().release().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn revisions_follow_a_new_ensemble() {
     let mut ensemble = start(1).await;
     let client = connect(&ensemble).await;
@@ -281,7 +281,7 @@ fn cached(directory: &Path, extension: &str) -> String {
     paths.filter_map(|path| fs::read_to_string(path).ok()).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn new_ensemble_replaces_a_cache_file_only_with_data_and_keeps_the_previous_file() {
     let mut ensemble = start(1).await;
     let directory = tempfile::tempdir().unwrap();
@@ -312,7 +312,7 @@ async fn new_ensemble_replaces_a_cache_file_only_with_data_and_keeps_the_previou
     assert!(cached(directory, "previous").contains("precious"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn requesting_a_job_run_fails_during_the_lease_wait_instead_of_blocking_the_session() {
     let mut ensemble = start(1).await;
     put(&connect(&ensemble).await, "/job", r#"{"v":1}"#).await;

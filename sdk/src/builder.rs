@@ -695,7 +695,7 @@ mod tests {
         assert_eq!(builder().connect_within(minute).retry(RetryPolicy::forever()).patience(), minute);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn connecting_to_an_unreachable_endpoint_times_out() {
         let builder = Client::builder("http://127.0.0.1:1").create_chroot(true).namespace("app");
 

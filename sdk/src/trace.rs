@@ -86,7 +86,7 @@ pub(crate) fn record(span: &Span, result: &Result<v1::Reply>) {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn traceparent_is_scoped_to_the_wrapped_future() {
         let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(current(), None);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn a_malformed_traceparent_is_refused() {
         for header in ["", "00-abc-def-01", "00-0AF7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"] {
             assert!(with_traceparent(header, async {}).await.is_err(), "{header:?}");

@@ -1,6 +1,6 @@
 //! A client without grants in the access policy gets nothing from any gRPC request or admin call.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
@@ -10,6 +10,7 @@ use quorate_proto::v1::{
     session_client::SessionClient, transaction_op,
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 
 /// Returns the request's index and whether it needs a grant. Add each new request here and to `all`.
@@ -82,7 +83,7 @@ fn all(path: &str) -> Vec<Op> {
 
 /// Starts an ensemble whose access policy only lets local clients change the policy.
 async fn with_policy() -> (TestEnsemble, Admin) {
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     client.create("/secret/child").parents().await.unwrap();
     let admin = client.admin();
@@ -91,7 +92,7 @@ async fn with_policy() -> (TestEnsemble, Admin) {
     (ensemble, admin)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_without_grants_is_denied_every_request_on_nodes() {
     let (ensemble, admin) = with_policy().await;
     let token = admin.issue_token("owner").await.unwrap();
@@ -144,7 +145,7 @@ async fn client_without_grants_is_denied_every_request_on_nodes() {
     assert_eq!(asked.len(), 19, "every request type is covered: {asked:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn denial_says_whether_the_policy_or_an_acl_lacks_which_permission() {
     let (ensemble, admin) = with_policy().await;
     let [owner, web] = [admin.issue_token("owner").await.unwrap(), admin.issue_token("web").await.unwrap()];
@@ -209,7 +210,7 @@ const CALLS: [(&str, bool); 17] = [
     ("EndTokens", false),
 ];
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_without_grants_can_only_get_status_and_list_readable_ephemerals() {
     let (ensemble, admin) = with_policy().await;
     // The new policy grants nothing to local clients.
@@ -253,7 +254,7 @@ async fn client_without_grants_can_only_get_status_and_list_readable_ephemerals(
     assert!(matches!(root.sessions().await, Err(Error::NotPermitted { .. })), "only what is granted");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn policy_in_trial_mode_denies_nothing_until_it_is_turned_on() {
     let ensemble = TestEnsemble::builder().members(1).feature_level(0).start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();
@@ -287,7 +288,7 @@ async fn policy_in_trial_mode_denies_nothing_until_it_is_turned_on() {
 }
 
 /// Local plaintext clients may perform every other operation, but must not take backups.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn backup_requires_an_operator_or_a_backup_grant() {
     // The digest of super:secret.
     let builder = TestEnsemble::builder()

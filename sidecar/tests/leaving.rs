@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use quorate::{ChangeReason, Client, CreateMode, SessionState};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::PATIENCE;
+use quorate_testkit::{timeouts, wait::PATIENCE};
 use tokio::{task::JoinHandle, time::timeout};
 
 /// Starts three members that wait practically forever for their clients at shutdown.
 async fn patient() -> TestEnsemble {
-    let builder = TestEnsemble::builder().members(3).tick(Duration::from_secs(1));
+    let builder = TestEnsemble::builder().members(3).tick(timeouts::TICK);
     builder.leave_within(Duration::from_secs(3600)).start().await.unwrap()
 }
 
@@ -33,7 +33,7 @@ async fn stopped(stopping: JoinHandle<TestEnsemble>) -> TestEnsemble {
     timeout(PATIENCE, stopping).await.expect("the shutdown does not wait for clients").unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn client_with_one_endpoint_can_clean_up_while_its_member_shuts_down() {
     let ensemble = cleans_up_during_sidecar_shutdown(patient().await, 1).await;
@@ -41,9 +41,9 @@ async fn client_with_one_endpoint_can_clean_up_while_its_member_shuts_down() {
     assert_ne!(ensemble.leader().await.unwrap(), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_with_one_endpoint_can_clean_up_while_its_observer_shuts_down() {
-    let builder = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(1));
+    let builder = TestEnsemble::builder().members(3).observers(1).tick(timeouts::TICK);
     let ensemble = builder.leave_within(Duration::from_secs(3600)).start().await.unwrap();
     let observer = ensemble.observers().next().unwrap();
 
@@ -74,7 +74,7 @@ async fn cleans_up_during_sidecar_shutdown(ensemble: TestEnsemble, sidecar: u8) 
     ensemble
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn clients_with_other_endpoints_keep_ephemerals_and_do_not_delay_shutdown() {
     let ensemble = patient().await;
     let mut clients = Vec::new();
@@ -93,7 +93,7 @@ async fn clients_with_other_endpoints_keep_ephemerals_and_do_not_delay_shutdown(
     ensemble.shutdown().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_without_ephemerals_does_not_delay_shutdown() {
     let ensemble = patient().await;
     let idle = connect(vec![ensemble.endpoint(1)]).await;
@@ -103,9 +103,9 @@ async fn client_without_ephemerals_does_not_delay_shutdown() {
     assert!(!matches!(idle.state(), SessionState::Closed));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_with_ephemerals_delays_shutdown_only_up_to_the_limit() {
-    let builder = TestEnsemble::builder().members(3).tick(Duration::from_secs(1));
+    let builder = TestEnsemble::builder().members(3).tick(timeouts::TICK);
     let ensemble = builder.leave_within(Duration::from_secs(1)).start().await.unwrap();
     let stays = connect(vec![ensemble.endpoint(1)]).await;
     own(&stays, "/lock").await;
@@ -116,7 +116,7 @@ async fn client_with_ephemerals_delays_shutdown_only_up_to_the_limit() {
     assert!(others.exists("/lock").await.unwrap().is_some(), "the session survives");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn shutdown_of_the_whole_ensemble_does_not_wait_for_clients() {
     let ensemble = patient().await;
     let client = connect(vec![ensemble.endpoint(1)]).await;

@@ -25,7 +25,7 @@ async fn attach(ensemble: &TestEnsemble, authorization: Option<&str>) -> Result<
     Ok(frames)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn operator_gets_a_session_when_other_clients_are_rejected() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(10)).memory_limit(32 << 20);

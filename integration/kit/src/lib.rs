@@ -2,6 +2,8 @@
 
 pub mod cargo;
 pub mod explore;
+#[cfg(feature = "runner")]
+pub mod failpoint;
 #[cfg(feature = "otlp")]
 pub mod otlp;
 pub mod peers;

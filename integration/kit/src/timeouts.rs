@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
+use quorate_sidecar::{
+    internal::limits,
+    testing::{TestEnsemble, TestEnsembleBuilder},
+};
 
 /// The tick of the members. Sessions last at least two ticks, even if a client asks for less, and at most twenty.
 pub const TICK: Duration = Duration::from_secs(5);
@@ -17,6 +20,10 @@ pub const ELECTION: Duration = Duration::from_secs(8);
 pub const SESSION: Duration = Duration::from_secs(30);
 
 /// Returns a builder for an ensemble with these timeouts.
+///
+/// A single voter gets the default of `quorate serve` instead of [`ELECTION`], which would only delay its start. If it
+/// has observers in real time, set [`ELECTION`] for them.
 pub fn ensemble(members: u8) -> TestEnsembleBuilder {
-    TestEnsemble::builder().members(members).tick(TICK).election_timeout(ELECTION)
+    let election = if members == 1 { Duration::from_millis(limits::ELECTION_TIMEOUT_MS) } else { ELECTION };
+    TestEnsemble::builder().members(members).tick(TICK).election_timeout(election)
 }

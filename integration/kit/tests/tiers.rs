@@ -22,11 +22,25 @@ const SLOW_SOURCES: [&str; 7] = [
     "sidecar/gateway/tests/",
 ];
 
+/// The directories whose tests can start members in their own process. Those of the command line run its binary.
+const SIMULATED_SOURCES: [&str; 6] =
+    ["recipes", "sdk/src", "sdk/tests", "sidecar/gateway", "sidecar/src", "sidecar/tests"];
+
+#[test]
+fn async_tests_are_simulated_or_say_why_not() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for (file, line) in SIMULATED_SOURCES.iter().flat_map(|directory| lines(&root.join(directory))) {
+        let uses_the_real_clock = line.starts_with("#[tokio::test") && !line.contains("start_paused");
+        assert!(!uses_the_real_clock, "{file:?}: replace {line} with #[quorate_testkit::test]; see CONTRIBUTING.md");
+    }
+}
+
 #[test]
 fn libraries_without_a_unit_target_contain_no_tests() {
     for target in targets().iter().filter(|target| target["kind"][0] == "lib") {
         for (file, line) in lines(source(target).parent().unwrap()) {
-            let is_test = line.starts_with("#[test]") || line.starts_with("#[tokio::test");
+            let is_test =
+                ["#[test]", "#[tokio::test", "#[quorate_testkit::test"].iter().any(|start| line.starts_with(start));
             assert!(target["test"] == true || !is_test, "a test in {file:?} never runs: move it to the crate's tests/");
         }
     }

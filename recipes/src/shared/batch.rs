@@ -183,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn a_cancelled_update_leaves_the_table_immediately() {
         let unreachable = || async { Err::<tokio::io::DuplexStream, _>(std::io::Error::other("the ensemble is down")) };
         let client = Client::with_connector(unreachable).build().unwrap();

@@ -29,7 +29,7 @@ fn bodies() -> [Body; 3] {
     [Body::default(), "100 EUR".into(), Body::wrap("100 EUR".to_owned())]
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn request_redirected_to_a_dead_target_is_processed_once() {
     let (_socket, dead) = closed_port();
     for status in [301, 302, 303, 307, 308] {
@@ -55,7 +55,7 @@ async fn request_redirected_to_a_dead_target_is_processed_once() {
 }
 
 /// A graceful shutdown in the middle of Post/Redirect/Get: the instance is really unreachable for the second hop.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn post_is_not_repeated_when_its_instance_redirects_to_itself_and_stops() {
     let other = serve_http(Router::new().fallback(async || "processed again")).await;
     for body in bodies() {
@@ -77,7 +77,7 @@ async fn post_is_not_repeated_when_its_instance_redirects_to_itself_and_stops() 
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn post_fails_over_from_an_instance_that_refuses_connections() {
     let (_socket, dead) = closed_port();
     let live = serve_http(Router::new().fallback(async |body: String| body)).await;
@@ -88,7 +88,7 @@ async fn post_fails_over_from_an_instance_that_refuses_connections() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failing_request_body_fails_the_call_without_ejecting_the_instance() {
     let server = serve_http(Router::new().fallback(async |body: String| body)).await;
     let balancer = balancer([at(server), at(server)]);
@@ -104,7 +104,7 @@ async fn failing_request_body_fails_the_call_without_ejecting_the_instance() {
     assert_ne!(balancer.pick().unwrap().instance(), balancer.pick().unwrap().instance());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn separate_client_bypasses_the_proxy_for_one_service() {
     let instance = serve_http(Router::new().fallback(async || "instance")).await;
     let proxy = serve_http(Router::new().fallback(async || "proxy")).await;

@@ -5,8 +5,7 @@ use std::{fs, time::Duration};
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate_recipes::Discovery;
-use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::PATIENCE;
+use quorate_testkit::{timeouts, wait::PATIENCE};
 use tokio::{
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval},
@@ -44,7 +43,7 @@ async fn load(caller: &Caller, phase: &str, is_done: impl Fn() -> bool) -> Vec<S
 }
 
 async fn scenario(protocol: Protocol, fault: Fault) {
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     let view = Discovery::spring(&client).service(SERVICE).watch().await.unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -78,7 +77,7 @@ async fn scenario(protocol: Protocol, fault: Fault) {
     assert!(errors.is_empty(), "{protocol:?}, {fault:?}, after the recovery: {errors:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn no_call_fails_five_seconds_after_a_fault_and_traffic_returns_on_recovery() {
     let faults = [Fault::Deadlock, Fault::Freeze, Fault::FailingCheck];
@@ -86,9 +85,9 @@ async fn no_call_fails_five_seconds_after_a_fault_and_traffic_returns_on_recover
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn idempotent_calls_without_a_timeout_leave_a_deadlocked_instance() {
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     let view = Discovery::spring(&client).service(SERVICE).watch().await.unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use quorate::Client;
 use quorate_recipes::discovery::{Change, Discovery, ServiceView};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::PATIENCE;
+use quorate_testkit::{timeouts, wait::PATIENCE};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ impl World {
     /// Starts one server for each of these behaviors.
     async fn new(protocol: Protocol, manners: [Behavior; 3]) -> Self {
         // Sessions outlast the faults, so a failed server stays registered.
-        let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+        let ensemble = timeouts::ensemble(1).start().await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let client = Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(30)).connect().await;
         let client = client.unwrap();
@@ -85,12 +85,12 @@ async fn one_is_dead_from_the_start(protocol: Protocol) -> Outcome {
     (world.caller.call_many(true).await, world)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn grpc_calls_avoid_a_dead_instance() {
     nothing_fails(one_is_dead_from_the_start(Grpc).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn http_calls_avoid_a_dead_instance() {
     nothing_fails(one_is_dead_from_the_start(Http).await).await;
 }
@@ -115,12 +115,12 @@ async fn calls_are_repeated_where_one_is_killed(protocol: Protocol) {
     nothing_fails((failed, world)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn grpc_calls_are_retried_when_an_instance_is_killed() {
     calls_are_repeated_where_one_is_killed(Grpc).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn http_calls_are_retried_when_an_instance_is_killed() {
     calls_are_repeated_where_one_is_killed(Http).await;
 }
@@ -136,12 +136,12 @@ async fn calls_that_may_not_be_repeated_run_at_most_once(protocol: Protocol) {
     world.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn non_idempotent_grpc_calls_run_at_most_once() {
     calls_that_may_not_be_repeated_run_at_most_once(Grpc).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn non_idempotent_http_calls_run_at_most_once() {
     calls_that_may_not_be_repeated_run_at_most_once(Http).await;
 }
@@ -154,12 +154,12 @@ async fn one_hangs(protocol: Protocol) -> Outcome {
     (world.caller.call_many(true).await, world)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn grpc_calls_fail_over_from_a_hung_instance() {
     nothing_fails(one_hangs(Grpc).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn http_calls_fail_over_from_a_hung_instance() {
     nothing_fails(one_hangs(Http).await).await;
 }
@@ -169,12 +169,12 @@ async fn one_answers_errors(protocol: Protocol) -> Outcome {
     (world.caller.call_many(true).await, world)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn grpc_calls_are_retried_when_an_instance_returns_errors() {
     nothing_fails(one_answers_errors(Grpc).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn http_calls_are_retried_when_an_instance_returns_errors() {
     nothing_fails(one_answers_errors(Http).await).await;
 }
@@ -189,12 +189,12 @@ async fn all_are_replaced_while_nobody_calls(protocol: Protocol) -> Outcome {
     (world.caller.call_many(true).await, world)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn grpc_calls_succeed_after_all_instances_are_replaced() {
     nothing_fails(all_are_replaced_while_nobody_calls(Grpc).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 async fn http_calls_succeed_after_all_instances_are_replaced() {
     nothing_fails(all_are_replaced_while_nobody_calls(Http).await).await;
 }
@@ -224,13 +224,13 @@ async fn all_are_restarted(protocol: Protocol) -> Outcome {
     (failed, world)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn grpc_calls_succeed_during_a_rolling_restart() {
     nothing_fails(all_are_restarted(Grpc).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn http_calls_succeed_during_a_rolling_restart() {
     nothing_fails(all_are_restarted(Http).await).await;
@@ -255,13 +255,13 @@ async fn ensemble_outage(protocol: Protocol) -> Outcome {
     (failed, world)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn grpc_calls_succeed_during_an_ensemble_outage() {
     nothing_fails(ensemble_outage(Grpc).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn http_calls_succeed_during_an_ensemble_outage() {
     nothing_fails(ensemble_outage(Http).await).await;

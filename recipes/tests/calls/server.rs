@@ -199,7 +199,7 @@ impl FromStr for Behavior {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2, real_time = "is a child process")]
 #[ignore = "run as a child process by another test"]
 async fn serves() {
     let arguments = env::var(ARGUMENTS).expect("this runs only as the child process of a test");

@@ -12,7 +12,7 @@ use reqwest_middleware::ClientBuilder;
 use super::local::{plain_client, serve_http};
 use crate::logs;
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn hundreds_of_services_work_with_one_middleware_and_with_one_each() {
     let address = serve_http(Router::new().fallback(async |uri: http::Uri| uri.to_string())).await;
     let balancer = |number| -> Http {
@@ -46,7 +46,7 @@ fn weight_is_a_whole_number_in_any_spelling() {
     assert!(!weighted("0.0").is_up());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instance_and_its_caller_each_warn_once_of_an_invalid_weight() -> anyhow::Result<()> {
     logs::capture();
     let warnings = || logs::count(&["invalid weight", "weighted", "0.05"]);

@@ -34,7 +34,7 @@ async fn is_retried(
     runs.load(SeqCst) == 2
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn http_status_decides_which_methods_are_retried() {
     let plain = ("content-type", "text/plain");
     let problem = ("content-type", "application/problem+json");
@@ -64,7 +64,7 @@ async fn http_status_decides_which_methods_are_retried() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grpc_server_error_is_retried_for_marked_calls_unless_the_pushback_is_negative() {
     let errors = [Code::Unavailable, Code::Internal, Code::Unknown, Code::DeadlineExceeded, Code::Cancelled];
     for code in errors.into_iter().chain([Code::NotFound, Code::ResourceExhausted]) {

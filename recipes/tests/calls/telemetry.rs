@@ -36,7 +36,7 @@ fn subscribe(subscriber: impl Subscriber + Send + Sync) -> (DefaultGuard, Dispat
     (tracing::subscriber::set_default(subscriber), second)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_attempt_is_a_client_span_that_sends_its_traceparent() {
     let spans = Spans::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(spans.clone()).build();
@@ -79,7 +79,7 @@ async fn each_attempt_is_a_client_span_that_sends_its_traceparent() {
     assert_eq!(*received.lock(), attempts.iter().map(header).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn ejection_is_logged_once() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let _guard = subscribe(tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().unwrap()).finish());

@@ -127,7 +127,7 @@ fn with_tls(instance: InstanceBuilder, config: ClientTlsConfig) -> Grpc {
     balancer([instance]).grpc().endpoint(move |endpoint| endpoint.tls_config(config.clone()))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn https_uses_the_tls_port_and_verifies_the_registered_address() {
     let (_socket, plaintext) = closed_port();
     for (name, is_valid) in [("127.0.0.1", true), ("payments", false)] {
@@ -148,7 +148,7 @@ async fn https_uses_the_tls_port_and_verifies_the_registered_address() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn https_request_to_a_plaintext_instance_fails_without_ejecting_it() {
     let plaintext = serve_http(Router::new().fallback(async || "plaintext")).await;
     let balancer = balancer([at(plaintext), at(plaintext)]);
@@ -160,7 +160,7 @@ async fn https_request_to_a_plaintext_instance_fails_without_ejecting_it() {
     assert_ne!(balancer.pick().unwrap().instance(), balancer.pick().unwrap().instance());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grpc_uses_the_tls_port_and_verifies_the_registered_address() {
     let (_socket, plaintext) = closed_port();
     for (name, is_valid) in [("127.0.0.1", true), ("payments", false)] {
@@ -177,7 +177,7 @@ async fn grpc_uses_the_tls_port_and_verifies_the_registered_address() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grpc_that_requires_tls_never_calls_in_plaintext() {
     let credentials = Credentials::new("127.0.0.1");
     let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(credentials.certificate()));

@@ -20,7 +20,7 @@ fn describe(change: CacheChange<u32>) -> String {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn changes_are_reported_but_the_initial_load_is_not() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -53,7 +53,7 @@ async fn changes_are_reported_but_the_initial_load_is_not() {
     assert_eq!(soon("the end", changes.next()).await, None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_changed_nodes_are_decoded_again_even_after_a_session_loss() {
     let ensemble = ensemble(1).await;
     let reader = client(&ensemble).await;
@@ -79,7 +79,7 @@ async fn only_changed_nodes_are_decoded_again_even_after_a_session_loss() {
     assert_eq!(decoded.load(Ordering::Relaxed), 202);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_cache_starts_from_its_file_unless_it_is_corrupt() {
     logs::capture();
     let mut ensemble = ensemble(1).await;
@@ -116,7 +116,7 @@ async fn a_cache_starts_from_its_file_unless_it_is_corrupt() {
     assert_eq!(logs::count(&["failed to save the cache file", file.to_str().unwrap()]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn a_revision_includes_all_earlier_writes_even_if_a_node_keeps_changing() {
     let ensemble = ensemble(1).await;

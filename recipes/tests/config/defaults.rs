@@ -22,7 +22,7 @@ enum Mode {
     Backoff { base_ms: u64 },
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_layer_overrides_the_ones_below_and_knows_its_origin() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -59,7 +59,7 @@ async fn each_layer_overrides_the_ones_below_and_knows_its_origin() {
     assert!(error.contains(&format!("(from {}:2)", sibling.display())), "{error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_defaults_fail_the_start() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -8,7 +8,7 @@ fn pairs(settings: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_edit_with_expected_values_is_checked_against_the_ensemble() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -31,7 +31,7 @@ async fn an_edit_with_expected_values_is_checked_against_the_ensemble() {
     assert_eq!(config.stored("/config/orders"), pairs(&[("other", "x"), ("pool.maxSize", "3")]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_one_of_two_edits_that_expect_each_others_keys_succeeds() {
     let ensemble = ensemble(1).await;
     let one = orders(&client(&ensemble).await).await;
@@ -50,7 +50,7 @@ async fn only_one_of_two_edits_that_expect_each_others_keys_succeeds() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn overlays_of_two_contexts_replace_lists_in_one_transaction() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -78,7 +78,7 @@ async fn overlays_of_two_contexts_replace_lists_in_one_transaction() {
     assert!(matches!(large, Err(ConfigError::TooLarge { .. })), "{large:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn spellings_of_one_key_do_not_replace_each_other_silently() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -110,7 +110,7 @@ async fn spellings_of_one_key_do_not_replace_each_other_silently() {
     assert!(client.exists("/config/orders/codes").await.unwrap().is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_last_call_for_any_spelling_of_a_key_wins() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -123,7 +123,7 @@ async fn the_last_call_for_any_spelling_of_a_key_wins() {
     assert_eq!(config.stored("/config/orders"), pairs(&[("max-size", "2"), ("tls.v1_2", "on")]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_viewer_does_not_reveal_its_environment() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -17,13 +17,16 @@ use futures_util::{Stream, StreamExt};
 use quorate::{Client, TxnOp};
 use quorate_recipes::config::{Config, ConfigError, ConfigEvent, Env, Live, Origin};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, soon};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, soon},
+};
 use serde::Deserialize;
 
 use crate::logs;
 
 async fn ensemble(members: u8) -> TestEnsemble {
-    TestEnsemble::builder().members(members).tick(Duration::from_millis(500)).start().await.unwrap()
+    TestEnsemble::builder().members(members).tick(timeouts::TICK).start().await.unwrap()
 }
 
 async fn client(ensemble: &TestEnsemble) -> Client {
@@ -58,7 +61,7 @@ async fn next<T>(events: &mut (impl Stream<Item = T> + Unpin)) -> T {
     soon("an event", events.next()).await.expect("the stream stays open")
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn contexts_follow_their_precedence_and_the_environment_overrides_all() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -85,7 +88,7 @@ async fn contexts_follow_their_precedence_and_the_environment_overrides_all() {
     assert!(config.freshness().is_fresh());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn change_is_delivered_once_and_a_reconnect_delivers_none() {
     let mut ensemble = ensemble(3).await;
     let reader = client(&ensemble).await;
@@ -120,7 +123,7 @@ async fn change_is_delivered_once_and_a_reconnect_delivers_none() {
     assert_eq!(live.load().max, 3);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_bad_change_is_reported_and_keeps_the_last_good_value() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -181,7 +184,7 @@ async fn a_bad_change_is_reported_and_keeps_the_last_good_value() {
     assert_eq!(fragile.load().max, 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn initial_value_must_be_present_and_valid() {
     let ensemble = ensemble(1).await;
     let config = orders(&client(&ensemble).await).await;
@@ -194,7 +197,7 @@ async fn initial_value_must_be_present_and_valid() {
     assert_eq!(bad.to_string(), r#"cannot apply the settings under "pool": never"#);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn keys_changed_in_one_transaction_appear_atomically() {
     // There are more keys than one batch of reads covers, so several transactions commit during a reload.
@@ -237,7 +240,7 @@ async fn keys_changed_in_one_transaction_appear_atomically() {
     assert_eq!(config.get::<usize>("batch.k0").unwrap(), BURSTS * STEPS);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn latest_value_arrives_despite_member_crashes() {
     let mut ensemble = ensemble(3).await;
@@ -275,7 +278,7 @@ async fn latest_value_arrives_despite_member_crashes() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn changes_during_a_session_loss_are_delivered() {
     let ensemble = ensemble(1).await;
     let reader = client(&ensemble).await;
@@ -294,7 +297,7 @@ async fn changes_during_a_session_loss_are_delivered() {
     assert!(live.revision() >= revision);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn concurrent_edits_of_one_key_conflict() {
     let ensemble = ensemble(1).await;
     let one = orders(&client(&ensemble).await).await;
@@ -330,7 +333,7 @@ async fn concurrent_edits_of_one_key_conflict() {
     assert!(matches!(begun.commit().await, Err(ConfigError::Conflict { .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn edits_write_to_the_selected_context_and_remove_empty_parents() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -365,7 +368,7 @@ async fn edits_write_to_the_selected_context_and_remove_empty_parents() {
     assert_eq!(config.get::<String>("shared").unwrap(), "y");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn streams_end_with_the_client() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -386,7 +389,7 @@ async fn streams_end_with_the_client() {
     assert!(matches!(soon("an answer", config.refresh()).await, Err(ConfigError::Client(_))));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_live_value_follows_the_settings_that_its_placeholders_name() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -408,7 +411,7 @@ async fn a_live_value_follows_the_settings_that_its_placeholders_name() {
     assert_eq!(literal.get::<String>("url").unwrap(), url);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn durations_sizes_and_empty_values_bind_as_in_spring() {
     #[derive(Debug, PartialEq, Deserialize)]
     struct Limits {
@@ -443,7 +446,7 @@ async fn durations_sizes_and_empty_values_bind_as_in_spring() {
     assert_eq!(orders(&client).await.bind::<Limits>("limits").unwrap(), expected);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn higher_priority_settings_replace_lists_but_merge_maps() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -462,7 +465,7 @@ async fn higher_priority_settings_replace_lists_but_merge_maps() {
     assert_eq!(config.bind::<BTreeMap<u8, u16>>("ports").unwrap().len(), 12);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_key_with_two_spellings_is_reported_once() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -479,7 +482,7 @@ async fn a_key_with_two_spellings_is_reported_once() {
     assert_eq!(logs::count(&[r#"ignored="/config/orders/max_amount""#, r#"used="/config/orders/max-amount""#]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_document_in_one_node_is_reported() {
     #[derive(Debug, Default, Deserialize)]
     #[serde(default)]

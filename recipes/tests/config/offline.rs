@@ -55,7 +55,7 @@ fn http() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn a_restarted_service_serves_from_its_cache_until_the_members_return() {
     let mut ensemble = ensemble(3).await;
@@ -90,7 +90,7 @@ async fn a_restarted_service_serves_from_its_cache_until_the_members_return() {
     tokio::join!(shop.stop(), stock.stop());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn optional_settings_and_views_start_without_members_and_catch_up() {
     logs::capture();
     let mut ensemble = ensemble(1).await;

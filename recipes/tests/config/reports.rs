@@ -27,7 +27,7 @@ fn only(state: ReplicaState) -> impl Fn(&[ReplicaReport]) -> bool {
     move |reports| matches!(reports, [report] if report.state == state)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_reports_what_it_applied_and_why_it_rejected() {
     let ensemble = ensemble(1).await;
     let replica = client(&ensemble).await;
@@ -59,7 +59,7 @@ async fn a_replica_reports_what_it_applied_and_why_it_rejected() {
     reports_when(&operator, <[_]>::is_empty).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_that_has_not_read_a_change_is_pending() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -73,7 +73,7 @@ async fn a_replica_that_has_not_read_a_change_is_pending() {
     reports_when(&client, only(ReplicaState::Applied)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn reports_are_written_at_most_once_a_second() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -90,7 +90,7 @@ async fn reports_are_written_at_most_once_a_second() {
     assert!(rewrites as u64 <= started.elapsed().as_secs(), "{rewrites} in {:?}", started.elapsed());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn settings_work_without_the_permission_to_report() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -31,7 +31,7 @@ fn assert_omits_secret<T: Debug, E: Debug>(result: Result<T, E>) {
     assert!(!error.to_lowercase().contains("hunter"), "{error}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn errors_omit_messages_that_may_quote_a_local_value() {
     #[derive(Debug, Deserialize)]
     struct Flattened {
@@ -62,7 +62,7 @@ async fn errors_omit_messages_that_may_quote_a_local_value() {
     assert!(matches!(fixed, Err(ConfigError::Invalid { message, .. }) if message == "too short"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn report_and_log_omit_a_value_from_the_environment() {
     logs::capture();
     let ensemble = ensemble(1).await;

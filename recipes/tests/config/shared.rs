@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{client, ensemble, next, put, soon};
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn concurrent_increments_count_exactly_while_the_leader_dies() {
     const EACH: i64 = 25;
     let mut ensemble = ensemble(3).await;
@@ -32,7 +32,7 @@ async fn concurrent_increments_count_exactly_while_the_leader_dies() {
     assert_eq!(counters[1].get().await.unwrap(), 3 * EACH);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_counter_neither_wraps_nor_overwrites_other_data() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -52,7 +52,7 @@ async fn a_counter_neither_wraps_nor_overwrites_other_data() {
     assert!(Counter::new(&client, "count").is_err());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_shared_value_admits_no_more_than_its_limit() {
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Quota {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{client, ensemble, next, orders, put};
 use crate::logs;
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watchers_start_with_an_edit_that_came_before_them() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -24,7 +24,7 @@ async fn watchers_start_with_an_edit_that_came_before_them() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn accepted_change_is_logged_without_its_value() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -43,7 +43,7 @@ async fn accepted_change_is_logged_without_its_value() {
     assert_eq!(logs::count(&["logged-limit", "987654321"]), 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn duration_without_a_unit_is_logged_once() {
     logs::capture();
     let ensemble = ensemble(1).await;
@@ -56,7 +56,7 @@ async fn duration_without_a_unit_is_logged_once() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn shutdown_of_the_member_is_not_logged_as_a_revocation() {
     logs::capture();
     let ensemble = ensemble(1).await;

@@ -18,7 +18,7 @@ async fn start() -> (TestEnsemble, Client, JobControl) {
     (ensemble, client, control)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_request_runs_once_even_with_until_done() {
     let (_ensemble, client, control) = start().await;
     let [a, b] = [(); 2].map(|()| Replica::start(disabled(&client).until_done(), Code::Fails));
@@ -30,7 +30,7 @@ async fn each_request_runs_once_even_with_until_done() {
     assert_eq!(a.stop().await + b.stop().await, 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn withdrawn_and_dropped_requests_never_run() {
     let (_ensemble, client, control) = start().await;
     assert!(matches!(control.run(Duration::ZERO).await, Err(ControlError::NotFound { .. })));
@@ -49,7 +49,7 @@ async fn withdrawn_and_dropped_requests_never_run() {
     assert!(client.exists("/job/_requests").await.unwrap().is_none_or(|stat| stat.num_children == 0));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_requested_run_is_lost_if_the_only_replica_crashes() {
     let (_ensemble, client, control) = start().await;
     let replica = Replica::start(disabled(&client), Code::Hangs);
@@ -60,7 +60,7 @@ async fn a_requested_run_is_lost_if_the_only_replica_crashes() {
     assert_eq!(soon("the outcome", control.outcome(token)).await.unwrap().outcome, Outcome::Lost);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_request_waits_for_the_shedlock_of_java() {
     let (_ensemble, client, control) = start().await;
     client.create("/shedlock").data("2999-01-01T00:00:00.000Z").await.unwrap();
@@ -78,7 +78,7 @@ async fn a_request_waits_for_the_shedlock_of_java() {
     assert_eq!(run.unwrap().outcome, Outcome::Succeeded);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_paused_job_runs_only_on_request_and_does_not_catch_up() {
     let (_ensemble, client, control) = start().await;
     client.create("/job").data(OLD_RECORD).await.unwrap();
@@ -99,7 +99,7 @@ async fn a_paused_job_runs_only_on_request_and_does_not_catch_up() {
     Replica::start(Job::builder(&client, "/job").every(Duration::from_millis(50)), Code::Succeeds).next_run().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_live_schedule_follows_valid_changes_without_extra_runs() {
     logs::capture();
     let (_ensemble, client, _) = start().await;
@@ -133,7 +133,7 @@ async fn a_live_schedule_follows_valid_changes_without_extra_runs() {
     replica.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_job_that_ran_in_the_future_warns_and_runs_again_after_a_reset() {
     logs::capture();
     let (_ensemble, client, _) = start().await;
@@ -157,7 +157,7 @@ async fn a_job_that_ran_in_the_future_warns_and_runs_again_after_a_reset() {
     replica.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_job_that_ran_early_does_not_warn_if_it_loses_no_due_time() {
     logs::capture();
     let (_ensemble, client, _) = start().await;
@@ -175,7 +175,7 @@ async fn a_job_that_ran_early_does_not_warn_if_it_loses_no_due_time() {
     replica.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_clock_that_is_set_back_is_reported_and_repeats_no_due_time() {
     logs::capture();
     let (_ensemble, client, _) = start().await;

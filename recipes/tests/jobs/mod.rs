@@ -17,7 +17,10 @@ use quorate_recipes::{
     job::{JobBuilder, Missed, Outcome, Run, RunRecord},
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::{PATIENCE, eventually, soon};
+use quorate_testkit::{
+    timeouts,
+    wait::{PATIENCE, eventually, soon},
+};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -25,7 +28,7 @@ use crate::logs;
 
 /// The default tick limits sessions to 2 s, which a busy machine can exceed.
 async fn patient_ensemble() -> TestEnsemble {
-    TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap()
+    timeouts::ensemble(1).start().await.unwrap()
 }
 
 async fn client(ensemble: &TestEnsemble) -> Client {
@@ -41,7 +44,7 @@ async fn count(client: &Client, nth: usize, run: &Run) -> quorate::Result<()> {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_run_is_retried_only_with_until_done() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -95,7 +98,7 @@ async fn failed_run_is_retried_only_with_until_done() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn missed_due_time_is_run_once_or_skipped() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -143,7 +146,7 @@ async fn missed_due_time_is_run_once_or_skipped() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn due_times_during_a_long_run_are_skipped() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -176,7 +179,7 @@ async fn due_times_during_a_long_run_are_skipped() {
     soon("the shutdown", running).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn job_does_not_run_while_java_holds_its_shedlock() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -303,7 +306,7 @@ fn outcomes(history: &[RunRecord]) -> Vec<Outcome> {
     history.iter().map(|run| run.outcome).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_changed_schedule_runs_only_what_the_previous_schedule_missed() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -327,7 +330,7 @@ async fn a_changed_schedule_runs_only_what_the_previous_schedule_missed() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_whose_clock_is_ahead_does_not_retry_its_own_run() {
     let ensemble = patient_ensemble().await;
     let job = Job::builder(&client(&ensemble).await, "/job").every(Duration::from_millis(300)).until_done();
@@ -339,7 +342,7 @@ async fn a_replica_whose_clock_is_ahead_does_not_retry_its_own_run() {
     replica.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_history_has_the_replica_duration_outcome_and_error_of_each_run() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -366,7 +369,7 @@ async fn the_history_has_the_replica_duration_outcome_and_error_of_each_run() {
     assert!(history[3].due == at_hour(3) && history[3].replica.ends_with(&format!("[{}]", std::process::id())));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_run_that_stops_when_asked_is_recorded_as_stopped_and_retried_until_done() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -387,7 +390,7 @@ async fn a_run_that_stops_when_asked_is_recorded_as_stopped_and_retried_until_do
     until_record(&client, "/job", |record| record["runs"][1]["outcome"] == "cancelled").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_surviving_replica_logs_and_records_a_lost_run() {
     logs::capture();
     let ensemble = patient_ensemble().await;
@@ -412,7 +415,7 @@ async fn a_surviving_replica_logs_and_records_a_lost_run() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_records_its_own_run_as_lost_after_its_session_expires() {
     let ensemble = patient_ensemble().await;
     let expiring = client(&ensemble).await;
@@ -427,7 +430,7 @@ async fn a_replica_records_its_own_run_as_lost_after_its_session_expires() {
     assert_eq!(replica.stop().await, 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn until_done_retries_failed_and_lost_runs_while_shedlock_is_held() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -448,7 +451,7 @@ async fn until_done_retries_failed_and_lost_runs_while_shedlock_is_held() {
     assert_eq!(outcomes(&crashing.job.history().await.unwrap()), [Outcome::Succeeded, Outcome::Lost, Outcome::Failed]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_that_starts_late_does_not_repeat_the_run_of_java() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -468,7 +471,7 @@ async fn a_replica_that_starts_late_does_not_repeat_the_run_of_java() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_run_that_outlasts_its_shedlock_does_not_release_the_lock_of_java() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -484,7 +487,7 @@ async fn a_run_that_outlasts_its_shedlock_does_not_release_the_lock_of_java() {
 }
 
 /// `TZDIR` is read once per process, so the test runs itself again with a database that lacks the zone.
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn time_zones_do_not_need_tzdata() {
     if env::var_os("JOBS_WITHOUT_TZDATA").is_some() {
         let ensemble = patient_ensemble().await;
@@ -511,7 +514,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const DUE_TIMES: usize = 500;
 
 /// The entry point of the child processes that the test below starts.
-#[tokio::test]
+#[quorate_testkit::test(real_time = "is a child process")]
 #[ignore = "run as a child process by another test"]
 async fn replica_subprocess() {
     let endpoint = env::var("JOBS_ENDPOINT").expect("this runs only as the child process of a test");
@@ -542,7 +545,7 @@ fn start_replica(endpoint: &str, ahead_s: i64) -> Child {
     command.env("JOBS_ENDPOINT", endpoint).env("JOBS_AHEAD_S", ahead_s.to_string()).spawn().unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn three_processes_whose_clocks_differ_run_each_due_time_once() {
     let ensemble = TestEnsemble::start(3).await.unwrap();

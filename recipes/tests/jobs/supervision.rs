@@ -16,7 +16,7 @@ async fn measured(ensemble: &TestEnsemble) -> (Client, Recorded) {
     (builder.recorder(metrics.clone()).connect().await.unwrap(), metrics)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_hung_run_is_reported_once_while_it_skips_due_times() {
     logs::capture();
     let ensemble = patient_ensemble().await;
@@ -33,7 +33,7 @@ async fn a_hung_run_is_reported_once_while_it_skips_due_times() {
     assert_eq!(statuses(&client)[0].state, TaskState::Overdue);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_timed_out_run_is_dropped_under_its_lock_and_recorded_as_failed() {
     struct ReportOnDrop(Run, mpsc::Sender<bool>);
     impl Drop for ReportOnDrop {
@@ -63,7 +63,7 @@ async fn a_timed_out_run_is_dropped_under_its_lock_and_recorded_as_failed() {
     assert_eq!((run.outcome, run.error.as_deref()), (Outcome::Failed, Some("timed out after 50ms")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_last_success_survives_a_restart_and_a_failure() {
     let ensemble = patient_ensemble().await;
     client(&ensemble).await.create("/job").data(OLD_RECORD).await.unwrap();
@@ -82,7 +82,7 @@ async fn the_last_success_survives_a_restart_and_a_failure() {
     assert!((before..=now()).contains(&gauges[0]) && gauges[1] == gauges[0], "{gauges:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_hung_run_becomes_overdue_after_a_resume_and_a_change_of_the_schedule() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
@@ -99,9 +99,10 @@ async fn a_hung_run_becomes_overdue_after_a_resume_and_a_change_of_the_schedule(
     eventually("an overdue run", async || statuses(&client)[0].state == TaskState::Overdue).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_starting_replica_does_not_queue_behind_a_dead_holder_and_reports_the_missed_due_times() {
-    let ensemble = patient_ensemble().await;
+    // With a longer session, the wait for its expiry would alone cover the expected number of due times.
+    let ensemble = timeouts::ensemble(1).tick(Duration::from_secs(2)).start().await.unwrap();
     let crashed = Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(4)).await.unwrap();
     let (client, metrics) = measured(&ensemble).await;
     client.create("/job").data(OLD_RECORD).await.unwrap();
@@ -119,7 +120,7 @@ async fn a_starting_replica_does_not_queue_behind_a_dead_holder_and_reports_the_
     eventually("the missed due times", async || metrics.get("quorate.job.skipped /job") >= 100).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn due_times_that_are_too_late_to_run_count_as_skipped() {
     let ensemble = patient_ensemble().await;
     let (client, metrics) = measured(&ensemble).await;
@@ -132,7 +133,7 @@ async fn due_times_that_are_too_late_to_run_count_as_skipped() {
     assert_eq!(replica.stop().await, 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_that_starts_after_a_lost_run_lets_the_others_go_first() {
     let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
     let client = client(&ensemble).await;

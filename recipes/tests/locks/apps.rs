@@ -43,7 +43,7 @@ async fn abandon(locks: &Locks, key: u32, work: impl Future<Output = ()> + Send 
     finished
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_runs_on_the_runtime_of_its_caller() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -58,7 +58,7 @@ async fn work_runs_on_the_runtime_of_its_caller() {
     app(&client, &CancellationToken::new()).run(serve).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[quorate_testkit::test(worker_threads = 1)]
 async fn synchronous_code_takes_a_lock_while_it_blocks_the_runtime_of_the_app() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -86,7 +86,7 @@ async fn synchronous_code_takes_a_lock_while_it_blocks_the_runtime_of_the_app() 
     });
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn app_finishes_work_that_the_runtime_of_a_worker_has_started() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -116,7 +116,7 @@ async fn app_finishes_work_that_the_runtime_of_a_worker_has_started() {
     try_join_all(reported.await.unwrap()).await.expect("the work was cut off");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn app_waits_for_a_task_that_holds_the_guard_on_a_worker() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -145,7 +145,7 @@ async fn app_waits_for_a_task_that_holds_the_guard_on_a_worker() {
     finished.await.expect("the task was cut off");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_that_began_before_the_shutdown_has_the_whole_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(9);
     let ensemble = patient_ensemble(1).await;
@@ -177,7 +177,7 @@ async fn while_stopping(client: &Client, request: impl AsyncFnOnce() -> anyhow::
     app.run(|app| spawn_blocking(move || worker_runtime().block_on(worker(app)))).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn task_of_moved_work_does_not_block_the_client() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -192,7 +192,7 @@ async fn task_of_moved_work_does_not_block_the_client() {
     while_stopping(&client, async move || locks.run(1, work).await.map(drop)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn moved_work_can_block_on_more_moved_work_than_it_has_threads() {
     fn nest(locks: &Locks, depth: usize) -> anyhow::Result<()> {
         let inner = locks.clone();
@@ -208,7 +208,7 @@ async fn moved_work_can_block_on_more_moved_work_than_it_has_threads() {
     while_stopping(&client, async move || nest(&locks, 0)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn last_of_two_apps_closes_their_client() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -230,7 +230,7 @@ async fn last_of_two_apps_closes_their_client() {
     assert_eq!(client.state(), quorate::SessionState::Closed);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn app_does_not_wait_for_work_on_the_runtime_of_another_app() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -252,7 +252,7 @@ async fn app_does_not_wait_for_work_on_the_runtime_of_another_app() {
     app(&client, &CancellationToken::new()).run(async |_| locks(&client).run(1, work).await).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn app_with_a_closed_client_is_not_live() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

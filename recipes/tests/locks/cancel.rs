@@ -41,7 +41,7 @@ async fn same_thread_client(ensemble: &TestEnsemble) -> Client {
     builder(ensemble).runtime(Handle::current()).connect().await.unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_that_is_dropped_at_any_await_point_leaves_no_node() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -61,7 +61,7 @@ async fn a_lock_that_is_dropped_at_any_await_point_leaves_no_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_waiter_that_is_dropped_at_any_await_point_leaves_no_node() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -97,7 +97,7 @@ async fn a_waiter_that_is_dropped_at_any_await_point_leaves_no_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn try_lock_dropped_at_any_await_point_leaves_no_node() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -116,7 +116,7 @@ async fn try_lock_dropped_at_any_await_point_leaves_no_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn release_dropped_at_any_await_point_still_releases() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -135,7 +135,7 @@ async fn release_dropped_at_any_await_point_still_releases() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_campaign_that_is_dropped_at_any_await_point_leaves_no_node() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -193,7 +193,7 @@ async fn drop_at_each_await<G: Send + 'static>(
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn readers_and_writers_that_are_dropped_at_any_await_point_leave_no_node() {
     let ensemble = patient_ensemble(1).await;
     let client = same_thread_client(&ensemble).await;
@@ -206,7 +206,7 @@ async fn readers_and_writers_that_are_dropped_at_any_await_point_leave_no_node()
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_downgrade_that_is_dropped_at_any_await_point_leaves_no_node() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -222,7 +222,7 @@ async fn a_downgrade_that_is_dropped_at_any_await_point_leaves_no_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_request_for_permits_that_is_dropped_at_any_await_point_leaves_no_node() {
     let ensemble = patient_ensemble(1).await;
     let client = same_thread_client(&ensemble).await;
@@ -234,7 +234,7 @@ async fn a_request_for_permits_that_is_dropped_at_any_await_point_leaves_no_node
     drop_at_each_await(&client, &parents, Outcome::Waiting, || semaphore.acquire(2)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_request_for_several_locks_that_is_dropped_at_any_await_point_leaves_no_node() {
     let ensemble = patient_ensemble(1).await;
     let client = same_thread_client(&ensemble).await;

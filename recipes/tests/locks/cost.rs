@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, future::join_all, stream};
 use quorate::{Acl, Client, CreateMode, Permissions};
 use quorate_recipes::{Counter, Error, Mutex, SharedValue};
+use quorate_testkit::timeouts;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -21,7 +22,7 @@ async fn commits<T>(client: &Client, work: impl Future<Output = T>) -> (T, u64) 
 
 /// Requests that are sent in sequence can never share a log entry, so one entry also proves one round trip for the
 /// writes. Pipelined requests are occasionally split, for example by a heartbeat, so this checks the median.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn an_uncontended_lock_takes_one_commit_whether_or_not_its_key_exists() {
     let ensemble = patient_ensemble(1).await;
@@ -47,7 +48,7 @@ async fn an_uncontended_lock_takes_one_commit_whether_or_not_its_key_exists() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn polling_a_held_lock_writes_nothing_after_the_first_attempt() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -65,7 +66,7 @@ async fn polling_a_held_lock_writes_nothing_after_the_first_attempt() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_marker_that_was_left_behind_does_not_fail_try_lock() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -76,7 +77,7 @@ async fn a_marker_that_was_left_behind_does_not_fail_try_lock() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_client_that_may_not_create_the_key_locks_an_existing_one() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -93,14 +94,11 @@ async fn a_client_that_may_not_create_the_key_locks_an_existing_one() {
 }
 
 /// The periodic sweep does not run during this test.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn empty_keys_do_not_pile_up() {
     const KEYS: usize = 10_500;
-    let ensemble = quorate_sidecar::testing::TestEnsemble::builder()
-        .members(1)
-        .tick(Duration::from_secs(3))
-        .settings(|config| config.reap_period = Duration::from_secs(3600));
+    let ensemble = timeouts::ensemble(1).settings(|config| config.reap_period = Duration::from_secs(3600));
     let ensemble = ensemble.start().await.unwrap();
     let crashed = client(&ensemble).await;
     let client = client(&ensemble).await;
@@ -124,7 +122,7 @@ async fn empty_keys_do_not_pile_up() {
     held.verify().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn concurrent_counter_updates_share_a_commit_and_keep_their_own_results() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -143,7 +141,7 @@ async fn concurrent_counter_updates_share_a_commit_and_keep_their_own_results() 
 }
 
 /// In sequence, the timeouts would take 500 s.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn timeouts_of_concurrent_updates_do_not_add_up() {
     let unreachable = || async { Err::<tokio::io::DuplexStream, _>(std::io::Error::other("the ensemble is down")) };
     let client = Client::with_connector(unreachable).request_timeout(Duration::from_millis(500)).build().unwrap();
@@ -182,7 +180,7 @@ async fn recorded(endpoint: &str) -> (Client, Arc<parking_lot::Mutex<Vec<u8>>>) 
     (Client::with_connector(connect).connect().await.unwrap(), sent)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_counter_sends_the_trace_context_of_a_traced_update_only() {
     const HEADER: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let ensemble = patient_ensemble(1).await;

@@ -114,24 +114,24 @@ async fn second_crash_is_delayed_and_reported(kind: Kind) {
     assert!(crashed.elapsed() >= 2 * SESSION_TIMEOUT + SESSION_TIMEOUT / 2, "{:?}", crashed.elapsed());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leader_task_waits_after_its_second_crash() {
     second_crash_is_delayed_and_reported(Kind::Leader).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn partition_waits_after_its_second_crash() {
     second_crash_is_delayed_and_reported(Kind::Partition).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn job_waits_after_its_second_crash() {
     second_crash_is_delayed_and_reported(Kind::Job).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn job_whose_other_runs_succeed_is_not_delayed() {
     let mut replicas = Replicas::start(Kind::Job, 5).await;
     for _ in 0..2 {
@@ -141,7 +141,7 @@ async fn job_whose_other_runs_succeed_is_not_delayed() {
     replicas.next_start().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn expiries_on_request_cause_no_delay() {
     for kind in [Kind::Leader, Kind::Partition, Kind::Job] {

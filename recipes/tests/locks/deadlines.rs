@@ -32,7 +32,7 @@ async fn try_each(client: &Client, wait: Duration) -> [Result<Option<Box<dyn Sen
     ]
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn wait_that_is_shorter_than_a_round_trip_is_decided_by_the_ensemble() {
     let ensemble = patient_ensemble(1).await;
     let (client, _link, _proxy) = distant_client(&ensemble, ROUND_TRIP).await;
@@ -52,7 +52,7 @@ async fn wait_that_is_shorter_than_a_round_trip_is_decided_by_the_ensemble() {
     assert!(matches!(strict, Err(Error::Timeout { after: SHORT, .. })), "{strict:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn wait_without_a_reply_is_an_error() {
     let down = Client::builder(format!("http://127.0.0.1:{}", free_port())).build().unwrap();
     for result in try_each(&down, SHORT).await {
@@ -67,7 +67,7 @@ async fn wait_without_a_reply_is_an_error() {
     link.change(|faults| faults.is_cut = false);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn wait_that_is_not_polled_leaves_the_queue_and_then_takes_only_a_free_lock() {
     let ensemble = patient_ensemble(1).await;
     let other = client(&ensemble).await;

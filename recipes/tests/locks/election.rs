@@ -84,7 +84,7 @@ impl Running {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn candidate_node_has_curators_layout() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -100,7 +100,7 @@ async fn candidate_node_has_curators_layout() {
     assert_eq!(node.stat.czxid, leadership.token().get());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn next_candidate_leads_when_the_leader_resigns() {
     let ensemble = patient_ensemble(3).await;
     let one = candidate(&client(&ensemble).await, "a");
@@ -126,7 +126,7 @@ async fn next_candidate_leads_when_the_leader_resigns() {
     assert_eq!(one.leader().await.unwrap().unwrap().token, second.token());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observers_see_each_term_each_proclamation_and_vacancies() {
     let ensemble = patient_ensemble(1).await;
     let one = candidate(&client(&ensemble).await, "a");
@@ -148,7 +148,7 @@ async fn observers_see_each_term_each_proclamation_and_vacancies() {
     assert_eq!(next(&mut leaders).await, leader("a", second.token()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observers_get_no_events_for_waiting_candidates() {
     let ensemble = patient_ensemble(1).await;
     let one = candidate(&client(&ensemble).await, "a");
@@ -166,7 +166,7 @@ async fn observers_get_no_events_for_waiting_candidates() {
     assert_eq!(next(&mut leaders).await, leader("b", second.token()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_yields_resync_and_the_current_leader_after_session_loss() {
     let ensemble = patient_ensemble(1).await;
     let candidates = client(&ensemble).await;
@@ -182,7 +182,7 @@ async fn observer_yields_resync_and_the_current_leader_after_session_loss() {
     assert_eq!(next(&mut leaders).await, leader("a", first.token()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_stream_ends_when_its_client_closes() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -197,7 +197,7 @@ async fn observer_stream_ends_when_its_client_closes() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leadership_regained_after_a_loss_is_a_new_term() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -217,7 +217,7 @@ async fn leadership_regained_after_a_loss_is_a_new_term() {
     assert!(matches!(second.verify().await, Ok(())));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_candidate_that_keeps_the_guard_of_a_lost_term_becomes_idle() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -230,7 +230,7 @@ async fn a_candidate_that_keeps_the_guard_of_a_lost_term_becomes_idle() {
     assert!(!election.is_leader() && !leadership.is_held());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn candidate_keeps_its_queue_entry_when_its_predecessor_leaves() {
     let ensemble = patient_ensemble(1).await;
     let clients = [client(&ensemble).await, client(&ensemble).await, client(&ensemble).await];
@@ -253,7 +253,7 @@ async fn candidate_keeps_its_queue_entry_when_its_predecessor_leaves() {
     assert!(in_time(campaign).await.unwrap().unwrap().path().ends_with(&place));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_term_outlives_the_member_that_served_the_leader() {
     let mut ensemble = patient_ensemble(3).await;
     let client = client(&ensemble).await;
@@ -273,7 +273,7 @@ async fn a_term_outlives_the_member_that_served_the_leader() {
 
 /// This test expires sessions by force, within their leases, so the next leader may be notified before the previous
 /// one. The tests in which sessions time out check that terms never overlap.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_session_expiry_elects_a_leader_with_a_higher_token() {
     let ensemble = patient_ensemble(3).await;
     let clients = [client(&ensemble).await, client(&ensemble).await, client(&ensemble).await];
@@ -322,7 +322,7 @@ async fn each_session_expiry_elects_a_leader_with_a_higher_token() {
     assert!(leaderships.lock().unwrap().iter().all(|leadership| !leadership.is_held()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leader_code_that_panics_resigns_and_leads_again_later() {
     let ensemble = patient_ensemble(1).await;
     let one = candidate(&client(&ensemble).await, "a");
@@ -359,7 +359,7 @@ async fn leader_code_that_panics_resigns_and_leads_again_later() {
     in_time(running).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leader_closure_that_panics_resigns_even_if_it_stored_its_guard() {
     let ensemble = patient_ensemble(1).await;
     let one = candidate(&client(&ensemble).await, "a");
@@ -384,7 +384,7 @@ async fn leader_closure_that_panics_resigns_even_if_it_stored_its_guard() {
     in_time(running).await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leadership_is_kept_until_blocked_leader_code_returns() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -414,7 +414,7 @@ async fn leadership_is_kept_until_blocked_leader_code_returns() {
     eventually("the queue is empty", async || entries(&client, PATH).await.is_empty()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leader_code_is_dropped_when_the_leadership_is_lost() {
     struct OnDrop(mpsc::Sender<&'static str>);
     impl Drop for OnDrop {
@@ -458,7 +458,7 @@ async fn leader_code_is_dropped_when_the_leadership_is_lost() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leadership_is_kept_until_cancelled_leader_code_returns() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -491,7 +491,7 @@ async fn leadership_is_kept_until_cancelled_leader_code_returns() {
     assert_eq!(*election.watch_state().borrow(), CandidateState::Idle);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn revoked_leader_resigns_and_keeps_its_id_until_then() {
     let ensemble = patient_ensemble(1).await;
     let others = client(&ensemble).await;
@@ -512,7 +512,7 @@ async fn revoked_leader_resigns_and_keeps_its_id_until_then() {
     running.ends().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_run_that_is_dropped_resigns_and_drops_its_leader_code() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -528,7 +528,7 @@ async fn a_run_that_is_dropped_resigns_and_drops_its_leader_code() {
     assert!(in_time(running.terms.recv()).await.is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn run_returns_an_error_when_its_client_closes() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -541,7 +541,7 @@ async fn run_returns_an_error_when_its_client_closes() {
     assert!(matches!(in_time(running.run).await.unwrap(), Err(Error::Client(_))));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn blocked_leader_code_does_not_prevent_another_candidate_from_leading() {
     let ensemble = patient_ensemble(1).await;
     let one = client(&ensemble).await;
@@ -587,7 +587,7 @@ async fn blocked_leader_code_does_not_prevent_another_candidate_from_leading() {
     in_time(running).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn campaign_reports_a_permanent_error() {
     let ensemble = patient_ensemble(1).await;
     let owner = client(&ensemble).await;
@@ -603,7 +603,7 @@ async fn campaign_reports_a_permanent_error() {
     assert!(matches!(&*election.watch_state().borrow(), CandidateState::Failed { .. }));
 }
 
-#[test]
+#[quorate_testkit::test]
 fn candidates_run_in_a_runtime_without_timers() {
     let members = tokio::runtime::Runtime::new().unwrap();
     let (_ensemble, client) = members.block_on(async {
@@ -631,7 +631,7 @@ fn candidates_run_in_a_runtime_without_timers() {
     assert_eq!(terms, 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_under_a_role_is_logged_if_it_is_dropped_with_its_runtime() {
     crate::logs::capture();
     let ensemble = patient_ensemble(1).await;

@@ -137,7 +137,7 @@ async fn count(client: &Client, guard: &SharedGuard, witness: &Witness) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2, real_time = "needs preemption")]
 #[ignore = "second tier: long"]
 async fn lock_has_one_holder_while_members_crash_and_holders_pause() {
     let mut ensemble = TestEnsemble::start(MEMBERS).await.unwrap();

@@ -22,7 +22,7 @@ fn locks(client: &Client) -> Locks {
     Locks::new(client, "/locks/existing").unwrap().wait(PATIENCE).run_within(PATIENCE)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[expect(deprecated, reason = "released programs call `is_busy`")]
 async fn every_wait_distinguishes_an_outage_from_another_holder() {
     let down = Client::builder(format!("http://127.0.0.1:{}", free_port())).build().unwrap();
@@ -48,7 +48,7 @@ async fn every_wait_distinguishes_an_outage_from_another_holder() {
     eventually("a busy lock", async || mutex.lock().timeout(SHORT).await.unwrap_err().is_busy()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_in_place_borrows_its_data_and_locks_keys_in_any_order() {
     async fn handler(State(locks): State<Locks>, mut body: String) -> Result<String, StatusCode> {
         let key = body.clone();
@@ -79,7 +79,7 @@ async fn work_in_place_borrows_its_data_and_locks_keys_in_any_order() {
     assert_eq!(*counts, [5; 3].map(Cell::new));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_in_place_has_the_errors_of_run() {
     let ensemble = patient_ensemble(1).await;
     let locks = locks(&client(&ensemble).await);
@@ -94,7 +94,7 @@ async fn work_in_place_has_the_errors_of_run() {
     assert!(matches!(locks.run_in_place(Keys::all([0; 0]), hang).await, Err(LockError::Rejected { .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn rejection_is_logged_with_its_cause() {
     crate::logs::capture();
     let ensemble = patient_ensemble(1).await;
@@ -106,7 +106,7 @@ async fn rejection_is_logged_with_its_cause() {
     assert_eq!(crate::logs::count(&["logged-rejection", &format!("error={error}: {cause}")]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_is_interrupted_when_any_of_its_keys_is_lost() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -121,7 +121,7 @@ async fn work_is_interrupted_when_any_of_its_keys_is_lost() {
     assert!(matches!(result.await, Err(LockError::Interrupted { cause: Interruption::Lost(_), .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_in_place_stops_with_its_caller_and_that_is_logged() {
     logs::capture();
     let ensemble = patient_ensemble(1).await;
@@ -140,7 +140,7 @@ async fn work_in_place_stops_with_its_caller_and_that_is_logged() {
     assert!(began.elapsed() >= Duration::from_millis(500), "a commit of the work could still be in flight");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn nested_run_finishes_when_the_work_in_place_around_it_is_dropped() {
     let ensemble = patient_ensemble(1).await;
     let locks = locks(&client(&ensemble).await);
@@ -158,7 +158,7 @@ async fn nested_run_finishes_when_the_work_in_place_around_it_is_dropped() {
     finished.await.expect("the work was cut off");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grant_that_was_evicted_before_its_waiter_ran_does_not_count() {
     let ensemble = patient_ensemble(1).await;
     let operator = client(&ensemble).await;

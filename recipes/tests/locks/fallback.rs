@@ -6,12 +6,12 @@ use futures_util::StreamExt as _;
 use quorate::{Admin, Client, DataEvent, Error};
 use quorate_recipes::Mutex;
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::PATIENCE;
+use quorate_testkit::{timeouts, wait::PATIENCE};
 use tokio::time::timeout;
 
 /// Starts members that, at shutdown, wait practically forever for clients without another endpoint.
 async fn ensemble(members: u8) -> TestEnsemble {
-    let builder = TestEnsemble::builder().members(members).tick(Duration::from_secs(1));
+    let builder = TestEnsemble::builder().members(members).tick(timeouts::TICK);
     builder.leave_within(Duration::from_secs(3600)).start().await.unwrap()
 }
 
@@ -76,14 +76,14 @@ async fn fail_over_and_back(client: Client, mut ensemble: TestEnsemble, fault: i
     guard.release().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn client_fails_over_and_back_when_its_preferred_member_crashes() {
     let ensemble = ensemble(3).await;
     fail_over_and_back(connect(&ensemble).await, ensemble, async |ensemble| ensemble.kill(1)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn client_fails_over_and_back_when_its_preferred_member_hangs() {
     let ensemble = ensemble(3).await;
@@ -93,14 +93,14 @@ async fn client_fails_over_and_back_when_its_preferred_member_hangs() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn client_fails_over_and_back_when_its_preferred_member_is_partitioned() {
     let ensemble = ensemble(3).await;
     fail_over_and_back(connect_apart(&ensemble).await, ensemble, async |ensemble| ensemble.cut_off(1).unwrap()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn preferred_member_shuts_down_without_waiting_for_a_client_with_a_fallback() {
     let ensemble = ensemble(3).await;
@@ -110,7 +110,7 @@ async fn preferred_member_shuts_down_without_waiting_for_a_client_with_a_fallbac
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn preferred_member_of_another_ensemble_does_not_cause_session_loss() {
     let (ours, mut other) = tokio::join!(ensemble(1), ensemble(1));
     other.kill(1);

@@ -7,7 +7,7 @@ use super::support::{client, expire, in_time, patient_ensemble};
 
 const PATH: &str = "/locks/fenced";
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_can_make_every_kind_of_fenced_write() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -26,7 +26,7 @@ async fn holder_can_make_every_kind_of_fenced_write() {
     assert!(client.exists("/account").await.unwrap().is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn fenced_write_error_identifies_the_callers_operation() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -45,7 +45,7 @@ async fn fenced_write_error_identifies_the_callers_operation() {
     assert_eq!(client.get("/a").await.unwrap().data, "");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn fenced_write_has_no_effect_after_an_unnoticed_loss() {
     let ensemble = patient_ensemble(3).await;
     let one = client(&ensemble).await;
@@ -62,7 +62,7 @@ async fn fenced_write_has_no_effect_after_an_unnoticed_loss() {
     assert_eq!(other.get("/account").linearizable().await.unwrap().data, "1");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn check_op_fails_a_transaction_after_the_lock_is_lost() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -78,7 +78,7 @@ async fn check_op_fails_a_transaction_after_the_lock_is_lost() {
     assert!(client.exists("/second").await.unwrap().is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn fenced_write_fails_after_release() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -90,7 +90,7 @@ async fn fenced_write_fails_after_release() {
     assert!(matches!(fenced.create("/account", "").await, Err(Error::Released { .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn fenced_write_fails_after_session_loss() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

@@ -17,7 +17,7 @@ async fn enqueue(client: &Client, name: &str) -> Created {
     client.create(&path).mode(CreateMode::EphemeralSequential).parents().await.unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_waits_for_contenders_of_every_kind_that_came_first() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -44,7 +44,7 @@ async fn a_lock_waits_for_contenders_of_every_kind_that_came_first() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_entry_has_a_marker_node_for_kazoo_that_is_deleted_with_it() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -72,7 +72,7 @@ async fn lock_entry_has_a_marker_node_for_kazoo_that_is_deleted_with_it() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn evicted_holder_deletes_its_marker_node() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -85,7 +85,7 @@ async fn evicted_holder_deletes_its_marker_node() {
     eventually("nothing is left", async || children(&client, PATH).await.is_empty()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_and_an_election_at_one_path_exclude_each_other_both_ways() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -109,7 +109,7 @@ async fn a_lock_and_an_election_at_one_path_exclude_each_other_both_ways() {
     let _granted = waiter.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leader_steps_down_for_a_contender_that_ignores_it_and_leads_again_later() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -134,7 +134,7 @@ async fn leader_steps_down_for_a_contender_that_ignores_it_and_leads_again_later
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiter_is_not_granted_a_lock_that_a_later_foreign_contender_holds() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

@@ -48,7 +48,7 @@ async fn setup() -> (TestEnsemble, Client) {
     (ensemble, client)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiters_of_one_session_get_the_lock_in_order_without_a_commit() {
     let (mut ensemble, client) = setup().await;
     let mut guard = hold(&client).await;
@@ -71,7 +71,7 @@ async fn waiters_of_one_session_get_the_lock_in_order_without_a_commit() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn run_hands_over_only_after_work_that_returned_ok() {
     for ending in ["ok", "error", "panic", "timeout"] {
         let (mut ensemble, client) = setup().await;
@@ -112,7 +112,7 @@ async fn run_hands_over_only_after_work_that_returned_ok() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn dropped_guard_does_not_hand_over() {
     let (mut ensemble, client) = setup().await;
     let guard = hold(&client).await;
@@ -126,7 +126,7 @@ async fn dropped_guard_does_not_hand_over() {
     drop(in_time(waiter).await.unwrap());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiter_does_not_overtake_another_session() {
     let (ensemble, ours) = setup().await;
     let guard = hold(&ours).await;
@@ -142,7 +142,7 @@ async fn waiter_does_not_overtake_another_session() {
 }
 
 /// The waiter's sequence numbers follow the evicted holder's, because the counter has started again.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn evicted_holder_does_not_wake_a_waiter_of_the_recreated_queue() {
     let (ensemble, ours) = setup().await;
     let other = client(&ensemble).await;
@@ -161,7 +161,7 @@ async fn evicted_holder_does_not_wake_a_waiter_of_the_recreated_queue() {
     drop(in_time(waiter).await.unwrap());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn reader_does_not_hand_over_past_another_reader() {
     let (_ensemble, client) = setup().await;
     let lock = RwLock::new(&client, PATH).unwrap();
@@ -176,7 +176,7 @@ async fn reader_does_not_hand_over_past_another_reader() {
     drop(in_time(waiter).await.unwrap());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn successor_reads_a_write_that_the_holder_did_not_await() {
     let (mut ensemble, client) = setup().await;
     client.create("/value").data("old").await.unwrap();
@@ -195,7 +195,7 @@ async fn successor_reads_a_write_that_the_holder_did_not_await() {
     assert_eq!(in_time(read).await.unwrap().data, "new");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn disconnected_holder_does_not_hand_over() {
     let (mut ensemble, client) = setup().await;
     let guard = hold(&client).await;
@@ -210,7 +210,7 @@ async fn disconnected_holder_does_not_hand_over() {
     drop(in_time(waiter).await.unwrap());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn successor_notices_its_eviction_and_cannot_write() {
     let (ensemble, ours) = setup().await;
     let operator = client(&ensemble).await;
@@ -226,7 +226,7 @@ async fn successor_notices_its_eviction_and_cannot_write() {
 }
 
 /// A full disk rejects the holder's last write, and with it the release that follows in the same frame.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn rejected_release_is_retried_and_lets_nobody_past_the_successor() {
     let (ensemble, ours) = setup().await;
     let guard = hold(&ours).await;
@@ -247,7 +247,7 @@ async fn rejected_release_is_retried_and_lets_nobody_past_the_successor() {
 }
 
 /// The client sends nothing while its member is down, so both requests are cancelled in the outbox.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_a_release_is_sent_after_its_caller_has_cancelled() {
     for level in [6, 7] {
         let mut ensemble = ensemble_at_level(level).await;

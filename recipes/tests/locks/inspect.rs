@@ -31,7 +31,7 @@ fn the_name_of_a_node_shows_its_lock() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_holder_is_evicted_only_by_its_own_token() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -52,7 +52,7 @@ async fn a_holder_is_evicted_only_by_its_own_token() {
     assert_eq!(evict(&client, PATH, guard.token()).await.unwrap(), None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn elections_and_read_write_locks_are_recognized() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -71,7 +71,7 @@ async fn elections_and_read_write_locks_are_recognized() {
     in_time(downgraded.lost()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_semaphore_shows_its_holders_with_their_permits() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -91,7 +91,7 @@ async fn a_semaphore_shows_its_holders_with_their_permits() {
     in_time(held.lost()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_oldest_permit_is_held_even_if_its_owner_is_still_queued() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

@@ -12,7 +12,7 @@ use super::support::{
 
 const PATH: &str = "/locks/orders/42";
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_node_has_curators_layout() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -34,7 +34,7 @@ async fn holder_node_has_curators_layout() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiter_waits_for_an_unreadable_predecessor() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -54,7 +54,7 @@ async fn waiter_waits_for_an_unreadable_predecessor() {
     let _granted = waiter.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_node_has_holder_info_unless_it_is_revocable() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -69,7 +69,7 @@ async fn holder_node_has_holder_info_unless_it_is_revocable() {
     assert_eq!(client.get(guard.path()).await.unwrap().data, "");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiters_acquire_in_order_with_increasing_tokens_and_one_wakeup_each() {
     let ensemble = patient_ensemble(3).await;
     let mut clients = Vec::new();
@@ -94,7 +94,7 @@ async fn waiters_acquire_in_order_with_increasing_tokens_and_one_wakeup_each() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_waiter_whose_predecessor_gives_up_waits_for_the_one_before() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -111,7 +111,7 @@ async fn a_waiter_whose_predecessor_gives_up_waits_for_the_one_before() {
     let _granted = third.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn queue_lists_the_holder_and_the_waiters() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -130,7 +130,7 @@ async fn queue_lists_the_holder_and_the_waiters() {
     assert_eq!(mutex.holder().await.unwrap().as_ref(), Some(&queue[0]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn try_lock_acquires_a_free_lock_and_does_not_queue_for_a_held_one() {
     let ensemble = patient_ensemble(3).await;
     let one = client(&ensemble).await;
@@ -149,7 +149,7 @@ async fn try_lock_acquires_a_free_lock_and_does_not_queue_for_a_held_one() {
     assert!(others.try_lock().await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn concurrent_try_locks_have_one_winner_and_leave_no_other_nodes() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -170,7 +170,7 @@ async fn concurrent_try_locks_have_one_winner_and_leave_no_other_nodes() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn timed_out_or_cancelled_waiter_leaves_the_queue() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -195,7 +195,7 @@ async fn timed_out_or_cancelled_waiter_leaves_the_queue() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unrelated_children_do_not_block_the_lock() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -208,7 +208,7 @@ async fn unrelated_children_do_not_block_the_lock() {
     assert!(guard.is_held());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn foreign_node_with_curators_layout_blocks_the_lock() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -226,7 +226,7 @@ async fn foreign_node_with_curators_layout_blocks_the_lock() {
     let _granted = waiter.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_shared_guard_releases_with_its_last_owner() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -243,7 +243,7 @@ async fn a_shared_guard_releases_with_its_last_owner() {
     assert!(mutex.try_lock().await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_guard_may_be_dropped_where_there_is_no_runtime() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -255,7 +255,7 @@ async fn a_guard_may_be_dropped_where_there_is_no_runtime() {
     let _guard = in_time(mutex.lock().into_future()).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn release_updates_the_state_and_cancels_the_token() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -277,7 +277,7 @@ async fn release_updates_the_state_and_cancels_the_token() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_is_notified_of_a_revocation_request() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -297,7 +297,7 @@ async fn holder_is_notified_of_a_revocation_request() {
     in_time(guard.revocation_requested()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_lock_path_is_rejected_immediately() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -308,7 +308,7 @@ async fn invalid_lock_path_is_rejected_immediately() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn more_waiters_than_cleanup_slots_do_not_deadlock() {
     let ensemble = patient_ensemble(1).await;
     let client = super::support::builder(&ensemble).janitor_slots(2).connect().await.unwrap();
@@ -325,7 +325,7 @@ async fn more_waiters_than_cleanup_slots_do_not_deadlock() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_works_in_a_namespace_that_does_not_exist_yet() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;

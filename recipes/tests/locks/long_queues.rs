@@ -49,7 +49,7 @@ async fn metered(endpoint: &str) -> (Client, Arc<AtomicUsize>) {
 }
 
 /// One listing of such a queue has at least 17 KB.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn a_contender_receives_few_bytes_however_long_the_queue_is() {
     const WAITERS: usize = 300;
@@ -81,7 +81,7 @@ async fn a_contender_receives_few_bytes_however_long_the_queue_is() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn free_permits_are_granted_without_waiting_for_the_first_waiter() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -103,7 +103,7 @@ async fn free_permits_are_granted_without_waiting_for_the_first_waiter() {
     let _granted = fourth.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_new_request_does_not_pass_a_waiter_that_may_need_all_permits() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -115,7 +115,7 @@ async fn a_new_request_does_not_pass_a_waiter_that_may_need_all_permits() {
     let _granted = small.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn contenders_do_not_list_the_other_children_of_their_path() {
     let ensemble = patient_ensemble(1).await;
     let (client, received) = metered(&ensemble.endpoint(1)).await;
@@ -132,13 +132,13 @@ async fn contenders_do_not_list_the_other_children_of_their_path() {
     let _granted = third.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn queued_waiters_keep_their_order_through_a_failover() {
     grant_in_order(300).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "slow"]
 async fn ten_thousand_waiters_are_granted_in_order_through_a_failover() {
     grant_in_order(10_000).await;

@@ -28,7 +28,7 @@ impl Drop for OnDrop {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
     let ensemble = patient_ensemble(3).await;
     let one = client(&ensemble).await;
@@ -54,7 +54,7 @@ async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
     next.verify().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn node_deletion_notifies_the_holder_and_passes_the_lock_on() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -73,7 +73,7 @@ async fn node_deletion_notifies_the_holder_and_passes_the_lock_on() {
 }
 
 /// A hold is monitored only after some milliseconds.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn eviction_immediately_after_the_grant_is_reported() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -86,7 +86,7 @@ async fn eviction_immediately_after_the_grant_is_reported() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_the_client_immediately_after_the_grant_is_reported() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -98,7 +98,7 @@ async fn closing_the_client_immediately_after_the_grant_is_reported() {
     assert_eq!(*guard.watch_state().borrow(), HoldState::Lost(LostReason::ClientClosed));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn verify_detects_a_deleted_node_before_the_watch_event() {
     let ensemble = patient_ensemble(3).await;
     let one = client(&ensemble).await;
@@ -113,7 +113,7 @@ async fn verify_detects_a_deleted_node_before_the_watch_event() {
     assert!(!guard.is_held());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn release_of_a_deleted_node_reports_the_loss() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -131,7 +131,7 @@ async fn release_of_a_deleted_node_reports_the_loss() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn scoped_work_is_dropped_when_the_lock_is_lost() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -154,7 +154,7 @@ async fn scoped_work_is_dropped_when_the_lock_is_lost() {
     assert!(is_dropped.load(Ordering::SeqCst));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiter_requeues_and_reports_it_after_session_expiry() {
     let ensemble = patient_ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -185,7 +185,7 @@ async fn waiter_requeues_and_reports_it_after_session_expiry() {
     guard.verify().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiter_requeues_after_its_node_is_deleted() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -203,7 +203,7 @@ async fn waiter_requeues_after_its_node_is_deleted() {
     let _granted = waiter.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn expired_waiter_does_not_let_its_successor_pass_the_holder() {
     let ensemble = patient_ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -222,7 +222,7 @@ async fn expired_waiter_does_not_let_its_successor_pass_the_holder() {
     let _granted = third.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_survives_a_crash_of_the_clients_member() {
     let mut ensemble = patient_ensemble(3).await;
     let client = client(&ensemble).await;
@@ -251,7 +251,7 @@ async fn lock_survives_a_crash_of_the_clients_member() {
     in_time(guard.release()).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_is_suspended_during_an_outage_and_resumes_with_its_token() {
     let mut ensemble = patient_ensemble(3).await;
     let client = client(&ensemble).await;
@@ -274,7 +274,7 @@ async fn lock_is_suspended_during_an_outage_and_resumes_with_its_token() {
     assert_eq!(guard.token(), token);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_detects_after_reconnecting_that_its_node_was_deleted() {
     let mut ensemble = patient_ensemble(3).await;
     let client = client(&ensemble).await;
@@ -291,7 +291,7 @@ async fn holder_detects_after_reconnecting_that_its_node_was_deleted() {
     assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_detects_the_loss_immediately_after_a_system_suspend() {
     let ensemble = TestEnsemble::start(3).await.unwrap();
     let (clock, skew) = Clock::skewed();
@@ -319,7 +319,7 @@ async fn holder_detects_the_loss_immediately_after_a_system_suspend() {
     assert!(next.token() > guard.token());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_a_client_releases_its_locks_and_notifies_their_guards() {
     let ensemble = patient_ensemble(1).await;
     let one = client(&ensemble).await;
@@ -335,7 +335,7 @@ async fn closing_a_client_releases_its_locks_and_notifies_their_guards() {
     let _granted = waiter.granted().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_a_client_fails_its_waiters() {
     let ensemble = patient_ensemble(1).await;
     let one = client(&ensemble).await;
@@ -350,7 +350,7 @@ async fn closing_a_client_fails_its_waiters() {
     eventually("the waiter left", async || entries(&one, PATH).await.len() == 1).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn single_session_client_does_not_requeue_after_session_loss() {
     let ensemble = patient_ensemble(1).await;
     let holder = client(&ensemble).await;
@@ -364,7 +364,7 @@ async fn single_session_client_does_not_requeue_after_session_loss() {
     assert!(matches!(ended, Err(Error::Client(quorate::Error::SessionLost { .. }))), "{ended:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_requested_during_an_outage_is_granted_afterwards() {
     let mut ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -382,7 +382,7 @@ async fn lock_requested_during_an_outage_is_granted_afterwards() {
     assert_eq!(entries(&client, PATH).await.len(), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn guard_keeps_the_session_open_until_it_is_dropped() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

@@ -15,7 +15,7 @@ fn mutexes(client: &Client) -> [Mutex; 2] {
     ["/locks/a", "/locks/b"].map(|path| Mutex::new(client, path).unwrap())
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn opposite_orders_and_repeated_paths_do_not_deadlock() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -31,7 +31,7 @@ async fn opposite_orders_and_repeated_paths_do_not_deadlock() {
     in_time(async { tokio::join!(transfer(&a, &b), transfer(&b, &a), transfer(&a, &a)) }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_request_that_fails_keeps_nothing() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -49,7 +49,7 @@ async fn a_request_that_fails_keeps_nothing() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn losing_one_lock_ends_the_hold_and_fences_its_writes() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -70,7 +70,7 @@ async fn losing_one_lock_ends_the_hold_and_fences_its_writes() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_request_starts_over_if_it_loses_a_lock_while_it_waits() {
     let ensemble = patient_ensemble(1).await;
     let one = client(&ensemble).await;
@@ -86,7 +86,7 @@ async fn a_request_starts_over_if_it_loses_a_lock_while_it_waits() {
 }
 
 /// No reply reaches the caller, because it is polled only once.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn free_keys_are_requested_before_the_first_reply() {
     let ensemble = patient_ensemble(1).await;
     let observer = client(&ensemble).await;
@@ -101,7 +101,7 @@ async fn free_keys_are_requested_before_the_first_reply() {
     in_time(call).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn documented_number_of_keys_is_granted_and_fences_a_write() {
     // Without a wait, each key takes a round trip, and all of them must fit into the time for the ensemble's reply.
@@ -115,7 +115,7 @@ async fn documented_number_of_keys_is_granted_and_fences_a_write() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn request_keeps_its_position_at_a_busy_key_and_leaves_the_later_ones() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -135,7 +135,7 @@ async fn request_keeps_its_position_at_a_busy_key_and_leaves_the_later_ones() {
 }
 
 /// The holder of `b` may be about to try `c`, and both calls would then fail.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn call_without_a_wait_requests_no_key_after_a_busy_one() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -149,7 +149,7 @@ async fn call_without_a_wait_requests_no_key_after_a_busy_one() {
     assert_eq!(client.exists(c.path()).await.unwrap().unwrap().cversion, 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn one_of_two_overlapping_calls_without_a_wait_succeeds() {
     let ensemble = patient_ensemble(1).await;
     let (one, _link, _proxy) = distant_client(&ensemble, Duration::from_millis(40)).await;
@@ -166,7 +166,7 @@ async fn one_of_two_overlapping_calls_without_a_wait_succeeds() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn writes_are_linear_in_the_number_of_busy_keys() {
     const KEYS: u64 = 20;
     let ensemble = patient_ensemble(1).await;
@@ -189,7 +189,7 @@ async fn writes_are_linear_in_the_number_of_busy_keys() {
 }
 
 /// Every caller must finish all of its rounds without a time limit, so a deadlock or starvation fails the test.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn callers_of_one_and_of_several_keys_neither_deadlock_nor_starve_nor_overlap() {
     const KEYS: usize = 5;

@@ -78,7 +78,7 @@ async fn settles_at(replicas: &[Replica], count: usize) {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failing_partitions_move_to_a_healthy_replica() {
     let ensemble = patient_ensemble(1).await;
     let broken = Replica::start(&ensemble, "abcdef").await;
@@ -91,7 +91,7 @@ async fn failing_partitions_move_to_a_healthy_replica() {
     assert_eq!((status.name.as_str(), status.last_error.as_deref()), ("shards", Some("disk is broken")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn partition_that_fails_everywhere_is_still_retried() {
     let ensemble = patient_ensemble(1).await;
     let first = Replica::start(&ensemble, "a").await;
@@ -104,7 +104,7 @@ async fn partition_that_fails_everywhere_is_still_retried() {
     eventually("the others run", async || first.working() + second.working() == 5).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failing_partitions_move_without_affecting_a_member_of_version_0_3_0() {
     let ensemble = patient_ensemble(1).await;
     let old = client(&ensemble).await;
@@ -123,7 +123,7 @@ async fn failing_partitions_move_without_affecting_a_member_of_version_0_3_0() {
     assert!(healthy.started.lock().iter().all(|own| assignment["old"].iter().all(|name| name != own.name())));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn restarted_replica_takes_no_share_until_its_crashed_process_has_left() {
     let ensemble = patient_ensemble(1).await;
     let healthy = Replica::start(&ensemble, "").await;
@@ -157,7 +157,7 @@ async fn restarted_replica_takes_no_share_until_its_crashed_process_has_left() {
     eventually("the new process has a share", async || (healthy.working(), restarted.working()) == (3, 3)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn repeated_crashes_delay_only_the_partitions_that_were_affected_twice() {
     // The sessions must time out, because an expiry on request is not a crash. This tick limits them to 5 s.

@@ -100,7 +100,7 @@ impl Fleet {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: long"]
 async fn five_processes_share_60_partitions_through_joins_leaves_and_kills() {
     if let Ok(endpoints) = env::var(ENDPOINTS) {
@@ -125,7 +125,7 @@ async fn five_processes_share_60_partitions_through_joins_leaves_and_kills() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_next_owner_waits_until_the_previous_one_has_finished() {
     let ensemble = patient_ensemble(1).await;
     let (events, mut log) = mpsc::channel(8);
@@ -161,7 +161,7 @@ async fn the_next_owner_waits_until_the_previous_one_has_finished() {
     in_time(first).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_rejoins_after_losing_its_session_and_repairs_a_damaged_assignment() {
     let ensemble = patient_ensemble(1).await;
     let replica = client(&ensemble).await;
@@ -188,7 +188,7 @@ async fn a_replica_rejoins_after_losing_its_session_and_repairs_a_damaged_assign
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_replica_outlasts_a_full_disk_while_it_joins_and_while_it_rebalances() {
     let ensemble = patient_ensemble(1).await;
     let member = ensemble.members().next().unwrap();
@@ -234,7 +234,7 @@ async fn a_replica_outlasts_a_full_disk_while_it_joins_and_while_it_rebalances()
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_run_that_is_dropped_at_any_await_point_leaves_no_ephemeral_node() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -261,7 +261,7 @@ async fn a_run_that_is_dropped_at_any_await_point_leaves_no_ephemeral_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_names_are_rejected() {
     let client = Client::builder("127.0.0.1:1").build().unwrap();
     let long = "n".repeat(101);

@@ -21,7 +21,7 @@ async fn lock_and_release(client: &Client, path: &str) {
     Mutex::new(client, path).unwrap().lock().await.unwrap().release().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_with_missing_ancestors_takes_two_writes() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -37,7 +37,7 @@ async fn lock_with_missing_ancestors_takes_two_writes() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn burst_takes_two_writes_per_request_whether_or_not_its_root_exists() {
     const REQUESTS: u64 = 200;
     let ensemble = patient_ensemble(1).await;
@@ -53,7 +53,7 @@ async fn burst_takes_two_writes_per_request_whether_or_not_its_root_exists() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_works_with_more_missing_ancestors_than_the_server_creates() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -66,7 +66,7 @@ async fn lock_works_with_more_missing_ancestors_than_the_server_creates() {
     assert_queue_is_empty(&client, &path).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn try_lock_after_a_dropped_guard_finds_the_lock_free() {
     for level in [6, 7] {
         let ensemble = ensemble_at_level(level).await;
@@ -78,7 +78,7 @@ async fn try_lock_after_a_dropped_guard_finds_the_lock_free() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn attached_clients_exclude_each_other_while_they_switch_to_the_commands() {
     let ensemble = ensemble_at_level(6).await;
     let one = client(&ensemble).await;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use quorate::{Client, CreateMode, Error};
 use quorate_recipes::{CancellationToken, Counter, Job, Mutex, SharedValue};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::{timeouts, wait::eventually};
 
 use super::support::client;
 
 async fn fast_reaping(members: u8) -> TestEnsemble {
-    let builder = TestEnsemble::builder().members(members).tick(Duration::from_secs(3));
+    let builder = TestEnsemble::builder().members(members).tick(timeouts::TICK);
     builder.settings(|config| config.reap_period = Duration::from_millis(6)).start().await.unwrap()
 }
 
@@ -22,7 +22,7 @@ async fn wait_for_sweep(client: &Client) {
     eventually("the lock is reaped", async || client.exists("/unused").await.unwrap().is_none()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn data_in_an_implicit_parent_survives_but_an_explicit_container_is_reaped() {
     let ensemble = fast_reaping(1).await;
     let client = client(&ensemble).await;
@@ -54,7 +54,7 @@ async fn data_in_an_implicit_parent_survives_but_an_explicit_container_is_reaped
     assert!(client.create("/ids/").sequential().await.unwrap().sequence() > first.sequence());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn write_that_races_with_the_reaper_is_rejected_or_survives() {
     let ensemble = fast_reaping(3).await;
@@ -82,7 +82,7 @@ async fn write_that_races_with_the_reaper_is_rejected_or_survives() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn update_of_an_implicit_parent_is_not_lost_to_reaping_and_another_update() {
     let ensemble = fast_reaping(1).await;
     let client = client(&ensemble).await;
@@ -103,7 +103,7 @@ async fn update_of_an_implicit_parent_is_not_lost_to_reaping_and_another_update(
     assert_eq!(updated.await.unwrap(), 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn job_keeps_its_record_in_a_container_of_curator() {
     let ensemble = fast_reaping(1).await;
     let client = client(&ensemble).await;

@@ -72,17 +72,17 @@ async fn recipes_recover(writes_before: usize, writes_in_the_new_one: usize) {
     let _again = in_time(Mutex::new(&client, "/locks/a").unwrap().lock().into_future()).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_recovers_in_a_new_ensemble_with_a_lower_zxid() {
     recipes_recover(100, 0).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_recovers_in_a_new_ensemble_with_a_higher_zxid() {
     recipes_recover(0, 100).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn one_ensemble_client_fails_permanently_in_a_new_ensemble() {
     let old = patient_ensemble(1).await;
     let new = patient_ensemble(1).await;

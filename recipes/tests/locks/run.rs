@@ -93,7 +93,7 @@ async fn pay(State((locks, order)): State<(Locks, Arc<Order>)>) -> Result<(), St
     payment.await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn http_caller_that_disconnects_and_retries_is_charged_once() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -117,7 +117,7 @@ async fn http_caller_that_disconnects_and_retries_is_charged_once() {
     assert_eq!(order.charges.load(SeqCst), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn error_is_logged_if_the_caller_has_left() {
     logs::capture();
     let ensemble = patient_ensemble(1).await;
@@ -132,7 +132,7 @@ async fn error_is_logged_if_the_caller_has_left() {
     assert_eq!(logs::count(&["/locks/run/abandoned", "card declined"]), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn dropped_waiter_leaves_the_queue_and_its_work_never_starts() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -149,7 +149,7 @@ async fn dropped_waiter_leaves_the_queue_and_its_work_never_starts() {
     in_time(started).await.unwrap_err();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_with_another_holder_is_busy() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -172,7 +172,7 @@ async fn lock_with_another_holder_is_busy() {
     holder.finish().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_is_unavailable_if_the_ensemble_does_not_respond() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = Client::builder(format!("http://{}", silent.local_addr().unwrap())).build().unwrap();
@@ -186,7 +186,7 @@ async fn lock_is_unavailable_if_the_ensemble_does_not_respond() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn queued_waiter_that_loses_its_connection_reports_unavailable() {
     let mut ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -210,7 +210,7 @@ async fn queued_waiter_that_loses_its_connection_reports_unavailable() {
     assert!(matches!(result, Err(LockError::Unavailable { .. })), "{result:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_release_with_a_wait_of_zero_keeps_the_result_and_is_retried() {
     logs::capture();
     let mut ensemble = patient_ensemble(1).await;
@@ -225,7 +225,7 @@ async fn failed_release_with_a_wait_of_zero_keeps_the_result_and_is_retried() {
     attempt(&locks, "unreleased").await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn result_does_not_wait_for_a_release_that_cannot_commit() {
     logs::capture();
     let mut ensemble = patient_ensemble(1).await;
@@ -242,7 +242,7 @@ async fn result_does_not_wait_for_a_release_that_cannot_commit() {
     wait_for_contenders(&client, "uncommitted", 0).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn result_with_a_wait_of_zero_follows_the_release() {
     let ensemble = patient_ensemble(1).await;
     let clients = [client(&ensemble).await, client(&ensemble).await];
@@ -254,7 +254,7 @@ async fn result_with_a_wait_of_zero_follows_the_release() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn next_try_lock_of_the_session_follows_the_release() {
     for level in [6, 7] {
@@ -269,7 +269,7 @@ async fn next_try_lock_of_the_session_follows_the_release() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_the_client_waits_for_the_release_of_finished_work() {
     let ensemble = patient_ensemble(1).await;
     let observer = client(&ensemble).await;
@@ -284,7 +284,7 @@ async fn closing_the_client_waits_for_the_release_of_finished_work() {
     assert!(children(&observer, &format!("{ROOT}/7")).await.is_empty());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_that_is_evicted_as_it_starts_is_interrupted() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -299,7 +299,7 @@ async fn work_that_is_evicted_as_it_starts_is_interrupted() {
     assert!(matches!(error, LockError::Interrupted { cause: Interruption::Lost(_), .. }), "{error:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn nested_call_fails_immediately_only_for_a_lock_that_encloses_it() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -318,7 +318,7 @@ async fn nested_call_fails_immediately_only_for_a_lock_that_encloses_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn loss_is_reported_if_blocked_work_finishes_after_it() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -353,7 +353,7 @@ async fn loss_is_reported_if_blocked_work_finishes_after_it() {
     );
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn interrupted_call_stops_the_work_of_its_nested_call() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -379,7 +379,7 @@ async fn interrupted_call_stops_the_work_of_its_nested_call() {
     attempt(&locks, "from").await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn any_text_is_a_key_with_its_own_lock() {
     let ensemble = patient_ensemble(1).await;
     let locks = patient_locks(&client(&ensemble).await);
@@ -397,7 +397,7 @@ async fn any_text_is_a_key_with_its_own_lock() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn guard_in_blocking_code_keeps_the_lock_past_the_time_limit() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -446,7 +446,7 @@ async fn assert_waits_for_started_work(client: &Client, observer: &Client, shutd
     wait_for_contenders(observer, "7", 0).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_the_client_waits_for_started_work() {
     let ensemble = patient_ensemble(1).await;
     let observer = client(&ensemble).await;
@@ -457,7 +457,7 @@ async fn closing_the_client_waits_for_started_work() {
     assert_waits_for_started_work(&client, &observer, close).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn app_shutdown_waits_for_started_work() {
     let ensemble = patient_ensemble(1).await;
     let observer = client(&ensemble).await;
@@ -470,7 +470,7 @@ async fn app_shutdown_waits_for_started_work() {
     assert_waits_for_started_work(&client, &observer, Box::pin(run)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_the_client_keeps_the_lock_of_a_blocked_thread_and_reports_it() {
     let ensemble = patient_ensemble(1).await;
     let observer = client(&ensemble).await;
@@ -491,7 +491,7 @@ async fn closing_the_client_keeps_the_lock_of_a_blocked_thread_and_reports_it() 
     eventually("the client closes", async || client.state() == quorate::SessionState::Closed).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn no_key_affects_the_lock_or_election_at_its_root() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

@@ -8,7 +8,7 @@ use super::support::{Waiter, assert_queue_is_empty, children, client, expire, in
 
 const PATH: &str = "/locks/catalog";
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn readers_share_and_a_waiting_writer_blocks_later_readers() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -36,7 +36,7 @@ async fn readers_share_and_a_waiting_writer_blocks_later_readers() {
     assert!(readers.iter().all(|(reader, _)| reader.is_held()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_downgrade_admits_the_readers_behind_it_but_no_writer() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -62,7 +62,7 @@ async fn a_downgrade_admits_the_readers_behind_it_but_no_writer() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_writer_that_has_lost_the_lock_cannot_downgrade() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -79,7 +79,7 @@ async fn a_writer_that_has_lost_the_lock_cannot_downgrade() {
     assert_queue_is_empty(&client, PATH).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_reader_that_loses_its_session_is_notified_and_frees_the_lock() {
     let ensemble = patient_ensemble(1).await;
     let one = client(&ensemble).await;

@@ -13,7 +13,7 @@ use super::support::{Waiter, assert_queue_is_empty, children, client, expire, in
 const PATH: &str = "/locks/exports";
 const LEASES: &str = "/locks/exports/leases";
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_large_request_gets_all_its_permits_before_a_later_small_one() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -38,7 +38,7 @@ async fn a_large_request_gets_all_its_permits_before_a_later_small_one() {
     assert_queue_is_empty(&client, "/locks/exports/locks").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn concurrent_requests_never_exceed_the_limit_or_deadlock() {
     let ensemble = patient_ensemble(3).await;
@@ -57,7 +57,7 @@ async fn concurrent_requests_never_exceed_the_limit_or_deadlock() {
     in_time(join_all([1, 1, 2, 3, 3].map(work))).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn concurrent_attempts_get_exactly_the_free_permits() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -69,7 +69,7 @@ async fn concurrent_attempts_get_exactly_the_free_permits() {
     assert_eq!(children(&client, LEASES).await.len(), 3);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn losing_any_permit_loses_all_of_them() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -81,7 +81,7 @@ async fn losing_any_permit_loses_all_of_them() {
     super::support::eventually("the others are deleted", async || children(&client, LEASES).await.is_empty()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn fenced_writes_and_verify_check_every_permit() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -105,7 +105,7 @@ async fn fenced_writes_and_verify_check_every_permit() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_waiter_outlasts_its_session_and_a_timeout_leaves_no_permit() {
     let ensemble = patient_ensemble(1).await;
     let one = client(&ensemble).await;
@@ -125,7 +125,7 @@ async fn a_waiter_outlasts_its_session_and_a_timeout_leaves_no_permit() {
     waiter.granted().await.0.verify().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn counts_that_can_never_be_granted_are_rejected() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -137,7 +137,7 @@ async fn counts_that_can_never_be_granted_are_rejected() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiters_report_consecutive_positions() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

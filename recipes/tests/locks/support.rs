@@ -8,18 +8,21 @@ use quorate_recipes::{
     lock::{Lock, WaitEvent},
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::proxy::{Link, Proxy};
 pub(crate) use quorate_testkit::wait::{PATIENCE, eventually};
+use quorate_testkit::{
+    proxy::{Link, Proxy},
+    timeouts,
+};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
 /// Starts an ensemble whose session timeouts are long enough for a slow test machine.
 pub(crate) async fn patient_ensemble(members: u8) -> TestEnsemble {
-    TestEnsemble::builder().members(members).tick(Duration::from_secs(3)).start().await.unwrap()
+    TestEnsemble::builder().members(members).tick(timeouts::TICK).start().await.unwrap()
 }
 
 /// Starts one member at this feature level. Locks use transactions below level 7.
 pub(crate) async fn ensemble_at_level(level: u32) -> TestEnsemble {
-    TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).feature_level(level).start().await.unwrap()
+    timeouts::ensemble(1).feature_level(level).start().await.unwrap()
 }
 
 pub(crate) fn builder(ensemble: &TestEnsemble) -> ClientBuilder {

@@ -35,7 +35,7 @@ fn hanging<G>() -> (impl FnOnce(G) -> std::future::Pending<Result<(), LockError>
     (work, started)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lock_is_kept_after_any_work_that_did_not_return() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -66,7 +66,7 @@ async fn lock_is_kept_after_any_work_that_did_not_return() {
     assert!(task::statuses(&client).iter().all(|task| !task.state.needs_restart()), "the delay is no blocked thread");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn work_that_returns_an_error_is_not_delayed() {
     let ensemble = patient_ensemble(1).await;
     let locks = locks(&client(&ensemble).await).release_delay(Duration::MAX);
@@ -76,7 +76,7 @@ async fn work_that_returns_an_error_is_not_delayed() {
     assert!(locks.mutex(1).try_lock().await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn program_that_exits_waits_for_the_delay_and_closes_its_session() {
     let ensemble = patient_ensemble(1).await;
     let exit = async |is_in_place: bool| {
@@ -99,7 +99,7 @@ async fn program_that_exits_waits_for_the_delay_and_closes_its_session() {
     join_all([true, false].map(exit)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_the_client_keeps_the_lock_of_the_work_that_it_drops() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
@@ -114,7 +114,7 @@ async fn closing_the_client_keeps_the_lock_of_the_work_that_it_drops() {
     assert_eq!(close.await.unwrap().unwrap().locked_work_left, 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn nested_work_stops_when_an_enclosing_lock_is_lost_after_its_caller_has_left() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;

@@ -1,16 +1,15 @@
 //! Holders and observers whose server refuses further watches.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt, future::join_all};
 use quorate::{Client, CreateMode, DataEvent, Error, LostReason, WatchStream};
 use quorate_recipes::{Election, Mutex, election::LeaderEvent};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 
 use super::support::{client, in_time};
 
 async fn small_ensemble() -> TestEnsemble {
-    TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).memory_limit(32 << 20).start().await.unwrap()
+    timeouts::ensemble(1).memory_limit(32 << 20).start().await.unwrap()
 }
 
 /// Sets watches on ever shorter paths, until the server refuses each length.
@@ -32,7 +31,7 @@ async fn exhaust_watches(client: &Client) -> Vec<WatchStream<DataEvent>> {
     watches
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn holder_notices_evictions_revocations_and_incompatible_contenders() {
     let ensemble = small_ensemble().await;
     let holder = client(&ensemble).await;
@@ -52,7 +51,7 @@ async fn holder_notices_evictions_revocations_and_incompatible_contenders() {
     assert_eq!(in_time(ignored.lost()).await, LostReason::Disregarded);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_follows_the_leader() {
     let ensemble = small_ensemble().await;
     let observer = client(&ensemble).await;

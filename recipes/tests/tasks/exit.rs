@@ -10,7 +10,7 @@ use super::replica::{Replica, SHORT_SESSION, Settings, ensemble};
 const KINDS: [TaskKind; 4] = [TaskKind::Leader, TaskKind::Partition, TaskKind::Job, TaskKind::Lock];
 const CODE: i32 = 42;
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn process_with_a_blocked_runtime_exits() {
     if let (Ok(endpoint), Ok(kind)) = (env::var("BLOCKED_ENDPOINT"), env::var("BLOCKED_KIND")) {
         return run_child(endpoint, kind).await;

@@ -44,7 +44,7 @@ fn expected(failure: Failure, kind: TaskKind) -> (&'static str, &'static [&'stat
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn every_kind_of_task_copes_with_every_failure() {
     logs::capture();

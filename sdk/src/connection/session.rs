@@ -274,7 +274,7 @@ mod tests {
         assert!(!view.is_live());
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn first_reason_for_session_loss_is_kept() {
         let (view, _, _) = view(10_000);
         let ended = view.ended();

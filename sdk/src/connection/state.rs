@@ -221,7 +221,7 @@ mod tests {
         SessionState::Connected { session: SessionId(session) }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn slow_subscriber_receives_every_state_change_in_order() {
         let log = StateLog::new(Metrics::default());
         let mut changes = log.subscribe();
@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(changes.next().await, None);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn state_change_wakes_a_waiting_subscriber() {
         let log = Arc::new(StateLog::new(Metrics::default()));
         let mut changes = log.subscribe();

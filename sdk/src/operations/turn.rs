@@ -192,7 +192,7 @@ mod tests {
         connection::{outbox::Outbox, watches::WatchTable},
     };
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn event_of_the_waiters_subscription_does_not_end_that_of_the_holder() {
         let table = Arc::new(WatchTable::new(Arc::new(Outbox::new(1, Clock::system()))));
         let watcher = table.join(Kind::Turn, "/lock/a-lock-");

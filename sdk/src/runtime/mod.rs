@@ -205,7 +205,7 @@ impl ClientRuntime {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn client_of_another_process_fails_instead_of_hanging() {
         let client = crate::Client::with_connector(std::future::pending::<std::io::Result<tokio::io::DuplexStream>>);
         let client = client.build().unwrap();
@@ -234,7 +234,7 @@ mod tests {
         child.block_on(async { tokio::time::timeout(Duration::from_secs(60), sleep).await }).unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn client_threads_may_not_block_on_any_client() {
         let clients: Vec<_> = (0..=THREADS_MAX).map(|_| ClientRuntime::new(None).unwrap()).collect();
 

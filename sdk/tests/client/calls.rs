@@ -21,7 +21,7 @@ async fn next_create(conn: &mut Conn) -> (v1::Request, v1::CreateRequest) {
     (request, create)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn nothing_is_sent_before_the_first_poll() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -32,7 +32,7 @@ async fn nothing_is_sent_before_the_first_poll() {
     conn.stays_silent(Duration::from_millis(20)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_call_dropped_while_it_waits_for_a_stream_is_never_sent() {
     let mut peer = Peer::start().await;
     let client = peer.client().build().unwrap();
@@ -53,7 +53,7 @@ async fn a_call_dropped_while_it_waits_for_a_stream_is_never_sent() {
     soon("the answer", kept).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn write_dropped_after_sending_is_resent_with_its_sequence_number() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -79,7 +79,7 @@ async fn write_dropped_after_sending_is_resent_with_its_sequence_number() {
     soon("the answer", kept).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_read_dropped_after_it_was_sent_is_not_sent_again() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -98,7 +98,7 @@ async fn a_read_dropped_after_it_was_sent_is_not_sent_again() {
     conn.stays_silent(Duration::from_millis(20)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn call_over_the_in_flight_limit_is_sent_after_a_reply() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().in_flight_max(2)).await;
@@ -127,7 +127,7 @@ async fn call_over_the_in_flight_limit_is_sent_after_a_reply() {
 }
 
 /// A call that is granted capacity must be polled again to use it. A later call must not overtake it meanwhile.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn calls_are_sent_in_the_order_of_their_first_poll() {
     let mut peer = Peer::start().await;
     // Run the client on this test's runtime, so that no reply can arrive before the first poll returns.
@@ -160,7 +160,7 @@ async fn calls_are_sent_in_the_order_of_their_first_poll() {
     soon("the answers", async { (third.await.unwrap(), fourth.await.unwrap()) }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn call_dropped_at_the_in_flight_limit_frees_its_slot() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().in_flight_max(1)).await;
@@ -184,7 +184,7 @@ async fn call_dropped_at_the_in_flight_limit_frees_its_slot() {
     soon("the answers", async { (first.await.unwrap().unwrap(), last.await.unwrap().unwrap()) }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn large_write_uses_several_in_flight_slots() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().in_flight_max(8)).await;
@@ -205,7 +205,7 @@ async fn large_write_uses_several_in_flight_slots() {
     soon("the answers", async { (first.await.unwrap().unwrap(), second.await.unwrap().unwrap()) }).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn create_request_carries_its_options() {
     let mut peer = Peer::start().await;
     let everybody = vec![Acl::world(Permissions::READ)];
@@ -227,7 +227,7 @@ async fn create_request_carries_its_options() {
     );
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn missing_parents_are_created_top_down_as_containers() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -277,7 +277,7 @@ async fn lost_create(peer: &mut Peer) -> (tokio::task::JoinHandle<quorate::Resul
     (call, conn, prefix)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn protected_create_finds_its_node_after_a_lost_reply() {
     let mut peer = Peer::start().await;
     let (call, mut conn, prefix) = lost_create(&mut peer).await;
@@ -296,7 +296,7 @@ async fn protected_create_finds_its_node_after_a_lost_reply() {
     assert_eq!((created.name(), created.stat.czxid), (name.as_str(), 77));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn protected_create_retries_with_the_same_prefix_if_no_node_exists() {
     let mut peer = Peer::start().await;
     let (call, mut conn, prefix) = lost_create(&mut peer).await;
@@ -312,7 +312,7 @@ async fn protected_create_retries_with_the_same_prefix_if_no_node_exists() {
     assert_eq!(soon("the answer", call).await.unwrap().unwrap().sequence(), Some(6));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn dropped_protected_create_deletes_its_node() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -337,7 +337,7 @@ async fn dropped_protected_create_deletes_its_node() {
     assert_eq!(client.janitor().pending(), 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn rejected_protected_create_schedules_no_cleanup() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -353,7 +353,7 @@ async fn rejected_protected_create_schedules_no_cleanup() {
     assert_eq!(client.janitor().pending(), 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn guaranteed_delete_is_retried_in_the_background_after_session_loss() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -376,7 +376,7 @@ async fn guaranteed_delete_is_retried_in_the_background_after_session_loss() {
     soon("the cleanup", client.janitor().idle()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn cleanup_guard_can_be_dropped_outside_a_runtime() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().namespace("app")).await;
@@ -390,7 +390,7 @@ async fn cleanup_guard_can_be_dropped_outside_a_runtime() {
     soon("the cleanup", client.janitor().idle()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn cleanup_slots_are_limited_and_freed_on_drop() {
     let mut peer = Peer::start().await;
     let (client, _conn) = peer.opened(peer.client().janitor_slots(1)).await;
@@ -403,7 +403,7 @@ async fn cleanup_slots_are_limited_and_freed_on_drop() {
     drop(soon("a slot", second).await.unwrap());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn close_waits_for_pending_cleanup() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -420,7 +420,7 @@ async fn close_waits_for_pending_cleanup() {
     assert!(soon("closing", closing).await.unwrap().unwrap().is_complete());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn transaction_error_identifies_the_failed_operation() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().namespace("app")).await;
@@ -444,7 +444,7 @@ async fn transaction_error_identifies_the_failed_operation() {
     assert!(matches!(&**source, Error::BadVersion { path } if path == "/c"), "{source:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn transaction_with_an_inapplicable_option_is_not_sent() {
     let peer = Peer::start().await;
     let client = peer.client().build().unwrap();
@@ -458,7 +458,7 @@ async fn transaction_with_an_inapplicable_option_is_not_sent() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn burst_of_writes_is_sent_and_answered_in_order() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -491,7 +491,7 @@ async fn answer_piece(conn: &mut Conn, from: u64, names: [&str; 2], (begins, nex
     conn.answer(&request, reply::Result::Children(piece)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn paginated_listing_restarts_if_the_member_does_not_know_the_cursor() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;

@@ -13,14 +13,14 @@ use std::{
 
 use quorate::{Admin, Client, Error, SessionState};
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::PATIENCE;
+use quorate_testkit::{timeouts, wait::PATIENCE};
 use tokio::{io::DuplexStream, net::TcpStream};
 
 type Connecting = Pin<Box<dyn Future<Output = io::Result<DuplexStream>> + Send>>;
 
 /// Starts one member. The default tick would limit sessions to 2 s, which a pause of a busy machine can exceed.
 async fn start() -> TestEnsemble {
-    TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).start().await.unwrap()
+    timeouts::ensemble(1).start().await.unwrap()
 }
 
 /// Returns in-memory streams that are relayed to the first member, or an error while `is_open` is false.
@@ -41,7 +41,7 @@ fn relay(ensemble: &TestEnsemble, is_open: Arc<AtomicBool>) -> impl Fn() -> Conn
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_and_admin_use_the_connector_and_the_session_survives_a_restart() {
     let mut ensemble = start().await;
     let connector = || relay(&ensemble, Arc::new(true.into()));
@@ -59,7 +59,7 @@ async fn client_and_admin_use_the_connector_and_the_session_survives_a_restart()
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_built_during_an_outage_connects_in_the_background() {
     let ensemble = start().await;
     let is_open = Arc::new(AtomicBool::new(false));
@@ -82,7 +82,7 @@ async fn client_built_during_an_outage_connects_in_the_background() {
     assert_eq!(created.unwrap().path, "/queued");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_with_a_connector_can_run_entirely_on_the_callers_runtime() {
     let ensemble = start().await;
     let builder = Client::with_connector(relay(&ensemble, Arc::new(true.into())));
@@ -96,7 +96,7 @@ async fn client_with_a_connector_can_run_entirely_on_the_callers_runtime() {
 }
 
 /// Runs itself in a child process, because a test cannot safely change its own environment.
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn connector_ignores_the_environment_but_uses_an_explicit_token() {
     let missing = "/nonexistent/quorate-test";
     if std::env::var("QUORATE_TOKEN_FILE").as_deref() != Ok(missing) {

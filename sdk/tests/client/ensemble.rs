@@ -21,7 +21,7 @@ async fn three_with_long_sessions() -> TestEnsemble {
     TestEnsemble::builder().members(3).tick(Duration::from_secs(1)).start().await.unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn node_can_be_created_read_updated_and_deleted() {
     let (ensemble, client) = one().await;
 
@@ -57,7 +57,7 @@ async fn node_can_be_created_read_updated_and_deleted() {
     ensemble.shutdown().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn or_create_updates_an_existing_node_and_creates_a_missing_one() {
     let (_ensemble, client) = one().await;
 
@@ -67,7 +67,7 @@ async fn or_create_updates_an_existing_node_and_creates_a_missing_one() {
     assert_eq!(client.get("/deep/down").await.unwrap().data, "two");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sequence_numbers_increase_and_close_deletes_ephemerals() {
     let (ensemble, client) = one().await;
     let other = Client::builder(ensemble.endpoints()).connect().await.unwrap();
@@ -91,7 +91,7 @@ async fn sequence_numbers_increase_and_close_deletes_ephemerals() {
     assert_eq!(client.children("/q").linearizable().await.unwrap().names, [""; 0]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn abandoned_client_leaves_its_nodes_until_the_session_expires() {
     let (ensemble, observer) = one().await;
     let builder = Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(3));
@@ -116,7 +116,7 @@ async fn abandoned_client_leaves_its_nodes_until_the_session_expires() {
     assert!(observer.exists(&guarded.path).await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn namespace_prefixes_requests_and_is_stripped_from_results() {
     let (ensemble, client) = one().await;
     let app = Client::builder(ensemble.endpoints()).namespace("teams/app").create_chroot(true).connect().await.unwrap();
@@ -132,7 +132,7 @@ async fn namespace_prefixes_requests_and_is_stripped_from_results() {
     assert!(matches!(&missing, Error::NoNode { path } if path == "/missing"), "{missing:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn missing_namespace_is_created_with_its_first_node() {
     let (ensemble, client) = one().await;
     let app = Client::builder(ensemble.endpoints()).namespace("teams/orders/eu").connect().await.unwrap();
@@ -150,7 +150,7 @@ async fn missing_namespace_is_created_with_its_first_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acls_restrict_reads_and_writes() {
     let (ensemble, stranger) = one().await;
     let owner = Client::builder(ensemble.endpoints())
@@ -172,7 +172,7 @@ async fn acls_restrict_reads_and_writes() {
     assert!(matches!(stranger.set("/mine", "y").await, Err(Error::NoAuth { .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn transaction_is_atomic() {
     let (_ensemble, client) = one().await;
     client.create("/a").data("one").await.unwrap();
@@ -187,7 +187,7 @@ async fn transaction_is_atomic() {
     assert!(client.exists("/b").await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_watch_kind_delivers_its_events() {
     let (_ensemble, client) = one().await;
     let mut data = client.watch("/dir").data();
@@ -227,7 +227,7 @@ async fn each_watch_kind_delivers_its_events() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn admin_reports_status_and_lists_and_expires_sessions() {
     let ensemble = three_with_long_sessions().await;
     let client = Client::builder(ensemble.endpoints()).client_name("worker").connect().await.unwrap();
@@ -270,7 +270,7 @@ async fn admin_reports_status_and_lists_and_expires_sessions() {
 }
 
 /// The sessions own more ephemeral nodes than one log entry deletes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn close_and_expire_return_only_after_all_ephemerals_are_deleted() {
     const NODES: usize = 3000;
@@ -302,7 +302,7 @@ async fn close_and_expire_return_only_after_all_ephemerals_are_deleted() {
 }
 
 /// Kills and restarts members in turn while writes are in flight.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn writes_are_applied_once_and_in_order_while_members_die() {
     let mut ensemble = three_with_long_sessions().await;
@@ -363,7 +363,7 @@ async fn writes_are_applied_once_and_in_order_while_members_die() {
     ensemble.agreed().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn session_fails_over_with_its_ephemerals_and_watches() {
     let mut ensemble = three_with_long_sessions().await;
     let client =
@@ -416,7 +416,7 @@ async fn serving_member(ensemble: &TestEnsemble, session: quorate::SessionId) ->
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn client_detects_session_loss_during_an_outage_and_opens_a_new_session() {
     let mut ensemble = TestEnsemble::builder().members(1).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).session_timeout(Duration::from_secs(1)).connect().await.unwrap();

@@ -24,7 +24,7 @@ async fn silenced(peer: &mut Peer) -> (Client, Conn) {
     (client, conn)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_leaves_a_member_that_is_paused_or_cut_off() {
     for is_paused in [true, false] {
         let mut ensemble = TestEnsemble::builder().tick(Duration::from_secs(60)).start().await.unwrap();
@@ -44,7 +44,7 @@ async fn client_leaves_a_member_that_is_paused_or_cut_off() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_moves_only_once_a_server_reaches_the_quorum() {
     let mut peer = Peer::start().await;
     let (client, _old) = silenced(&mut peer).await;
@@ -60,7 +60,7 @@ async fn session_moves_only_once_a_server_reaches_the_quorum() {
 }
 
 /// Attaching is a write, so it does not finish while the disks are stalled.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn old_stream_is_served_during_a_move_and_after_it_has_failed() {
     let mut peer = Peer::start().await;
     peer.pass_probes();
@@ -76,7 +76,7 @@ async fn old_stream_is_served_during_a_move_and_after_it_has_failed() {
     assert!(matches!(client.state(), SessionState::Connected { .. }));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn move_continues_if_the_old_stream_closes_first() {
     let mut peer = Peer::start().await;
     peer.pass_probes();
@@ -90,7 +90,7 @@ async fn move_continues_if_the_old_stream_closes_first() {
     assert_eq!(new.write().await.0, 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn slow_write_causes_no_probe_while_heartbeats_are_answered() {
     let mut peer = Peer::start().await;
     let (client, _conn) = peer.opened(peer.client().session_timeout(HOUR)).await;
@@ -106,7 +106,7 @@ async fn slow_write_causes_no_probe_while_heartbeats_are_answered() {
     assert!(peer.probes() < 3);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn client_leaves_a_server_that_answers_reads_but_no_heartbeats() {
     for value in [String::new(), "x".repeat(500_000)] {
@@ -131,7 +131,7 @@ async fn client_leaves_a_server_that_answers_reads_but_no_heartbeats() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_leaves_a_server_that_accepts_uploads_but_answers_no_heartbeats() {
     let mut peer = Peer::start().await;
     peer.pass_probes();
@@ -153,7 +153,7 @@ async fn client_leaves_a_server_that_accepts_uploads_but_answers_no_heartbeats()
 }
 
 /// A server that still receives the log, but cannot forward to the leader.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_leaves_a_server_that_sends_events_but_answers_no_heartbeats() {
     let mut peer = Peer::start().await;
     peer.pass_probes();
@@ -182,7 +182,7 @@ async fn renewing(peer: &mut Peer, file: &NamedTempFile, timeout: Duration) -> (
     (client, old, new)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn move_to_a_renewed_token_may_take_longer_than_a_lease() {
     let timeout = Duration::from_secs(6);
@@ -200,7 +200,7 @@ async fn move_to_a_renewed_token_may_take_longer_than_a_lease() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn pending_move_to_a_renewed_token_does_not_keep_a_client_with_a_silent_server() {
     let mut peer = Peer::start().await;
@@ -215,7 +215,7 @@ async fn pending_move_to_a_renewed_token_does_not_keep_a_client_with_a_silent_se
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn pending_move_does_not_delay_reconnecting_after_a_failure() {
     let mut peer = Peer::start().await;
@@ -227,7 +227,7 @@ async fn pending_move_does_not_delay_reconnecting_after_a_failure() {
     assert!(!peer.stream().await.attach.keeps_stream);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn pending_move_continues_if_the_old_server_reports_it_first() {
     let mut peer = Peer::start().await;
@@ -244,7 +244,7 @@ async fn pending_move_continues_if_the_old_server_reports_it_first() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn pending_move_does_not_delay_reconnecting_after_a_skipped_write_number() {
     let mut peer = Peer::start().await;

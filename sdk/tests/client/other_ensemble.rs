@@ -12,7 +12,7 @@ fn other_ensemble() -> Status {
     Status::failed_precondition("this is another ensemble")
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_forgets_its_zxid_and_session_when_the_ensemble_is_replaced() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -43,7 +43,7 @@ async fn client_forgets_its_zxid_and_session_when_the_ensemble_is_replaced() {
 }
 
 /// Otherwise, a cache of the tree would consider its data current.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn recursive_watch_emits_resync_as_soon_as_the_ensemble_is_replaced() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -62,7 +62,7 @@ async fn recursive_watch_emits_resync_as_soon_as_the_ensemble_is_replaced() {
     assert!(matches!(told, Some(Ok(TreeEvent::Resync))), "{told:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn one_endpoint_of_another_ensemble_does_not_cause_session_loss() {
     let mut ours = Peer::start().await;
     let mut stray = Peer::start().await;

@@ -15,6 +15,7 @@ use futures_util::{StreamExt, future::try_join_all};
 use quorate::{Client, DataEvent, Error, SessionState};
 use quorate_proto::v1::request::Op;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::peer::{PATIENCE, Peer};
@@ -22,7 +23,7 @@ use crate::peer::{PATIENCE, Peer};
 /// Starts an ensemble with long session timeouts on its own runtime.
 fn ensemble() -> (Runtime, TestEnsemble) {
     let members = Runtime::new().unwrap();
-    let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(3));
+    let ensemble = timeouts::ensemble(1);
     let ensemble = members.block_on(ensemble.start()).unwrap();
     (members, ensemble)
 }
@@ -42,7 +43,7 @@ fn compute_until_the_lease_grows(client: &Client) {
     }
 }
 
-#[test]
+#[quorate_testkit::test]
 fn session_stays_alive_while_the_application_blocks_its_runtime() {
     let (_members, ensemble) = ensemble();
 
@@ -55,7 +56,7 @@ fn session_stays_alive_while_the_application_blocks_its_runtime() {
     });
 }
 
-#[test]
+#[quorate_testkit::test]
 fn calls_are_sent_and_answered_while_their_task_blocks_its_runtime() {
     let (_members, ensemble) = ensemble();
     let service = current_thread();
@@ -91,7 +92,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-#[test]
+#[quorate_testkit::test]
 fn spawn_uses_the_callers_runtime_and_also_works_outside_one() {
     let (_members, ensemble) = ensemble();
     let client = Client::builder(ensemble.endpoints()).build().unwrap();
@@ -113,7 +114,7 @@ fn spawn_uses_the_callers_runtime_and_also_works_outside_one() {
     }
 }
 
-#[test]
+#[quorate_testkit::test]
 fn a_client_outlives_the_runtime_it_was_made_in() {
     let (_members, ensemble) = ensemble();
     let first = Runtime::new().unwrap();
@@ -126,7 +127,7 @@ fn a_client_outlives_the_runtime_it_was_made_in() {
     assert_eq!(client.state(), SessionState::Connected { session });
 }
 
-#[test]
+#[quorate_testkit::test]
 fn a_client_works_in_runtimes_without_timers_and_with_paused_time() {
     let (_members, ensemble) = ensemble();
     let bare = Builder::new_current_thread().build().unwrap();
@@ -152,7 +153,7 @@ fn a_client_works_in_runtimes_without_timers_and_with_paused_time() {
     }
 }
 
-#[test]
+#[quorate_testkit::test]
 fn client_closes_when_its_configured_runtime_shuts_down() {
     let (_members, ensemble) = ensemble();
     let named = Runtime::new().unwrap();
@@ -168,7 +169,7 @@ fn client_closes_when_its_configured_runtime_shuts_down() {
     assert!(matches!(answer, Err(Error::Closed)), "{answer:?}");
 }
 
-#[test]
+#[quorate_testkit::test]
 fn call_times_out_when_the_configured_runtime_is_not_driven() {
     let (_members, ensemble) = ensemble();
     let named = current_thread();
@@ -184,7 +185,7 @@ fn call_times_out_when_the_configured_runtime_is_not_driven() {
     assert_eq!(client.state(), SessionState::Closed);
 }
 
-#[test]
+#[quorate_testkit::test]
 fn dropping_a_client_deletes_its_ephemerals_before_the_session_timeout() {
     let (members, ensemble) = ensemble();
     let other = members.block_on(Client::builder(ensemble.endpoints()).connect()).unwrap();
@@ -214,7 +215,7 @@ fn dropping_a_client_deletes_its_ephemerals_before_the_session_timeout() {
     }
 }
 
-#[test]
+#[quorate_testkit::test]
 fn dropping_the_last_handle_waits_a_limited_time_for_the_session_to_close() {
     let members = Runtime::new().unwrap();
     let mut peer = members.block_on(Peer::start());

@@ -18,7 +18,7 @@ fn connected(session: u64) -> SessionState {
     SessionState::Connected { session: SessionId(session) }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lease_starts_when_the_attach_request_is_sent() {
     let mut peer = Peer::start().await;
     let client = peer.client().build().unwrap();
@@ -36,7 +36,7 @@ async fn lease_starts_when_the_attach_request_is_sent() {
     assert!(session.is_live());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_resumes_its_session_after_the_stream_breaks() {
     let mut peer = Peer::start().await;
     let client = peer.client().client_name("tester").build().unwrap();
@@ -60,7 +60,7 @@ async fn client_resumes_its_session_after_the_stream_breaks() {
     assert_eq!(client.epoch(), 3);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unanswered_requests_are_resent_in_order_with_their_sequence_numbers() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -101,7 +101,7 @@ async fn unanswered_requests_are_resent_in_order_with_their_sequence_numbers() {
     assert_eq!(answers, (11, 22, "data".into(), 33));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn writes_are_renumbered_after_a_sequence_gap() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -126,7 +126,7 @@ async fn writes_are_renumbered_after_a_sequence_gap() {
     assert_eq!(soon("the answer", call).await.unwrap(), 5);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sequence_number_of_a_rejected_write_is_reused_once_no_write_is_in_flight() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -158,7 +158,7 @@ async fn sequence_number_of_a_rejected_write_is_reused_once_no_write_is_in_fligh
     soon("the answer", held).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sequence_number_of_a_rejected_write_is_reused_after_a_reconnect() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -183,7 +183,7 @@ async fn sequence_number_of_a_rejected_write_is_reused_after_a_reconnect() {
     soon("the answer", second).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_is_lost_if_the_server_reports_writes_that_were_never_sent() {
     let mut peer = Peer::start().await;
     let (client, conn) = peer.opened(peer.client()).await;
@@ -196,7 +196,7 @@ async fn session_is_lost_if_the_server_reports_writes_that_were_never_sent() {
     assert_eq!(soon("the loss", session.lost()).await, LostReason::Protocol);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_goodbye_reason_resumes_or_loses_the_session() {
     for (reason, expected) in [
         (Reason::GoElsewhere, ChangeReason::MemberLeft),
@@ -218,7 +218,7 @@ async fn each_goodbye_reason_resumes_or_loses_the_session() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_fails_over_when_its_member_sends_go_elsewhere() {
     // Repeat, because the client tries endpoints in random order.
     for _ in 0..5 {
@@ -242,7 +242,7 @@ async fn client_fails_over_when_its_member_sends_go_elsewhere() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_skips_an_unreachable_endpoint() {
     let dead = format!("http://127.0.0.1:{}", quorate_sidecar::testing::free_port());
 
@@ -254,7 +254,7 @@ async fn client_skips_an_unreachable_endpoint() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn connection_error_names_the_endpoint_and_the_cause() {
     let dead = format!("http://127.0.0.1:{}", quorate_sidecar::testing::free_port());
     let client = Client::builder(dead.as_str()).build().unwrap();
@@ -275,7 +275,7 @@ async fn connection_error_names_the_endpoint_and_the_cause() {
     assert!(message.contains("refused"), "{message}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_fails_over_on_unanswered_heartbeats_before_its_lease_expires() {
     let mut one = Peer::start().await;
     let mut two = Peer::start().await;
@@ -300,7 +300,7 @@ async fn client_fails_over_on_unanswered_heartbeats_before_its_lease_expires() {
     assert_eq!(next(&mut states).await, (connected(7), ChangeReason::Resumed));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn heartbeats_keep_an_idle_session_alive() {
     let mut peer = Peer::start().await;
     let builder = peer.client().session_timeout(Duration::from_millis(600));
@@ -317,7 +317,7 @@ async fn heartbeats_keep_an_idle_session_alive() {
     assert_eq!(client.epoch(), 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn locally_expired_session_is_closed_before_the_next_is_opened() {
     let mut peer = Peer::start().await;
     let (clock, skew) = Clock::skewed();
@@ -357,7 +357,7 @@ async fn locally_expired_session_is_closed_before_the_next_is_opened() {
     assert!(client.session().unwrap().is_live());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn reply_after_lease_expiry_does_not_revive_the_session() {
     let mut peer = Peer::start().await;
     let (clock, skew) = Clock::skewed();
@@ -385,7 +385,7 @@ async fn reply_after_lease_expiry_does_not_revive_the_session() {
     assert_eq!(soon("the answer", call).await.unwrap().unwrap().data, "new");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_loss_fails_pending_writes_and_retries_pending_reads() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -432,7 +432,7 @@ async fn session_loss_fails_pending_writes_and_retries_pending_reads() {
     assert!(soon("the answer", later).await.unwrap().is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn multi_step_call_does_not_write_in_the_next_session() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -469,7 +469,7 @@ async fn multi_step_call_does_not_write_in_the_next_session() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn single_session_client_fails_permanently_after_session_loss() {
     let mut peer = Peer::start().await;
     let (client, conn) = peer.opened(peer.client().single_session(true)).await;
@@ -497,7 +497,7 @@ async fn single_session_client_fails_permanently_after_session_loss() {
     assert!(drained.is_complete(), "{drained:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn credentials_are_sent_first_on_every_stream() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().auth("digest", "tom:secret").auth("digest", "tim:x")).await;
@@ -519,7 +519,7 @@ async fn credentials_are_sent_first_on_every_stream() {
     call.abort();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn rejected_credential_fails_the_client_permanently() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().auth("digest", "nonsense")).await;
@@ -531,7 +531,7 @@ async fn rejected_credential_fails_the_client_permanently() {
     assert!(matches!(client.get("/a").await, Err(Error::AuthFailed)));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unanswered_requests_time_out_and_the_write_is_still_resent() {
     let mut peer = Peer::start().await;
     let builder = peer.client().request_timeout(Duration::from_millis(200));
@@ -554,7 +554,7 @@ async fn unanswered_requests_time_out_and_the_write_is_still_resent() {
     conn.stays_silent(Duration::from_millis(20)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn oversized_request_is_rejected_without_using_a_sequence_number() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -569,7 +569,7 @@ async fn oversized_request_is_rejected_without_using_a_sequence_number() {
     assert!(soon("the answer", call).await.unwrap().is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_reply_out_of_order_is_not_given_to_the_wrong_caller() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -585,7 +585,7 @@ async fn a_reply_out_of_order_is_not_given_to_the_wrong_caller() {
     assert_eq!(soon("the answer", call).await.unwrap().unwrap().data, "right");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn close_waits_for_spawned_tasks_and_then_closes_the_session() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -618,7 +618,7 @@ async fn close_waits_for_spawned_tasks_and_then_closes_the_session() {
     conn.ended().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn dropping_the_last_clone_closes_the_session() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().close_timeout(PATIENCE)).await;
@@ -634,7 +634,7 @@ async fn dropping_the_last_clone_closes_the_session() {
     conn.ended().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn close_returns_within_its_timeout_when_no_member_is_reachable() {
     let client = Client::builder("http://127.0.0.1:1").build().unwrap();
     let drained = soon("closing", client.close(Duration::from_millis(100))).await.unwrap();
@@ -649,7 +649,7 @@ async fn close_returns_within_its_timeout_when_no_member_is_reachable() {
     assert!(!drained.session_closed);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn new_session_sends_the_last_seen_zxid() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -667,7 +667,7 @@ async fn new_session_sends_the_last_seen_zxid() {
     assert_eq!(peer.stream().await.attach.last_zxid, 42);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn request_carries_the_trace_context() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;

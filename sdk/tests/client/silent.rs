@@ -6,6 +6,7 @@ use quorate::{Client, SessionState};
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::{
     silent::Silent,
+    timeouts,
     wait::{eventually, soon},
 };
 
@@ -15,7 +16,7 @@ fn with_silent(silent: &[Silent], endpoint: String) -> Vec<String> {
     silent.iter().map(|silent| silent.address().to_string()).chain([endpoint]).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs a full listen backlog")]
 async fn session_opens_without_waiting_for_silent_endpoints() {
     let ensemble = TestEnsemble::start(1).await.unwrap();
     let silent = [Silent::dropping("127.0.0.1:0"), Silent::accepting("127.0.0.1:0")];
@@ -29,9 +30,9 @@ async fn session_opens_without_waiting_for_silent_endpoints() {
 }
 
 /// The member refuses connections while it restarts. Each silent endpoint could use a third of the lease.
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs a full listen backlog")]
 async fn session_resumes_at_a_restarted_member_while_the_other_endpoints_are_silent() {
-    let mut ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).start().await.unwrap();
+    let mut ensemble = timeouts::ensemble(1).start().await.unwrap();
     let silent = [(); 3].map(|()| [Silent::dropping("127.0.0.1:0"), Silent::accepting("127.0.0.1:0")]);
     let endpoints = with_silent(silent.as_flattened(), ensemble.endpoint(1));
     let builder = Client::builder(endpoints).session_timeout(Duration::from_secs(30)).connect_timeout(HOUR);

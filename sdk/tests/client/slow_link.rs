@@ -32,17 +32,17 @@ async fn assert_stays(count: usize, bytes: usize, transfer: impl AsyncFn(&Client
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_stays_while_one_large_reply_arrives() {
     assert_stays(1, LARGE, async |client, path| client.get(path).await.map(drop)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_stays_while_many_small_replies_arrive() {
     assert_stays(500, LARGE / 400, async |client, path| client.get(path).await.map(drop)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_stays_while_a_write_and_a_large_reply_arrive_together() {
     let transfer = async |client: &Client, path: &str| {
         tokio::try_join!(client.create("/small").into_future(), client.get(path).into_future()).map(drop)
@@ -50,7 +50,7 @@ async fn session_stays_while_a_write_and_a_large_reply_arrive_together() {
     assert_stays(1, LARGE, transfer).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_stays_during_a_large_upload() {
     assert_stays(1, 0, async |client, path| client.set(path, vec![0; LARGE]).await.map(drop)).await;
 }

@@ -49,7 +49,7 @@ fn unwatched(request: &v1::Request) -> (&str, Kind) {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn data_watch_yields_the_current_state_and_then_each_change() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().namespace("app")).await;
@@ -66,7 +66,7 @@ async fn data_watch_yields_the_current_state_and_then_each_change() {
     assert_eq!(data(event).as_deref(), Some("two"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_slow_consumer_gets_the_newest_state_and_no_backlog() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -89,7 +89,7 @@ async fn a_slow_consumer_gets_the_newest_state_and_no_backlog() {
     assert!(nothing_more);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn missing_node_is_watched_for_creation() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -109,7 +109,7 @@ async fn missing_node_is_watched_for_creation() {
     assert_eq!(data(watch.await.unwrap().0).as_deref(), Some("born"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn node_created_between_get_and_exists_is_not_missed() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -124,7 +124,7 @@ async fn node_created_between_get_and_exists_is_not_missed() {
     assert_eq!(data(watch.await.unwrap().0).as_deref(), Some("born"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn children_are_watched_from_before_their_parent_exists() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -152,7 +152,7 @@ async fn children_are_watched_from_before_their_parent_exists() {
     conn.stays_silent(Duration::from_millis(20)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watches_are_restored_from_the_last_seen_zxid() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().auth("digest", "a:b")).await;
@@ -195,7 +195,7 @@ async fn watches_are_restored_from_the_last_seen_zxid() {
     waiting.abort();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn event_does_not_mark_its_whole_transaction_as_seen() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -216,7 +216,7 @@ async fn event_does_not_mark_its_whole_transaction_as_seen() {
     assert_eq!(rearm(&conn.request().await).since_zxid, 44);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn successive_child_deletions_with_one_zxid_are_not_missed() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -232,7 +232,7 @@ async fn successive_child_deletions_with_one_zxid_are_not_missed() {
     watch.abort();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn interrupted_watch_restore_does_not_advance_the_last_seen_zxid() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -251,7 +251,7 @@ async fn interrupted_watch_restore_does_not_advance_the_last_seen_zxid() {
     assert_eq!(rearm(&conn.request().await).since_zxid, 40);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_misses_no_change_across_a_lost_session() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -272,7 +272,7 @@ async fn watch_misses_no_change_across_a_lost_session() {
     assert_eq!(data(watch.await.unwrap().0).as_deref(), Some("two"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_rereads_its_node_if_restoring_it_is_rejected() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -291,7 +291,7 @@ async fn watch_rereads_its_node_if_restoring_it_is_rejected() {
     assert_eq!(data(watch.await.unwrap().0).as_deref(), Some("two"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_never_yields_an_older_state_after_a_newer_one() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -308,7 +308,7 @@ async fn watch_never_yields_an_older_state_after_a_newer_one() {
     assert_eq!(data(watch.await.unwrap().0).as_deref(), Some("newest"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn shared_watch_is_removed_when_its_last_stream_is_dropped() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -327,7 +327,7 @@ async fn shared_watch_is_removed_when_its_last_stream_is_dropped() {
     assert_eq!(unwatched(&unwatch), ("/a", Kind::Data));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_dropped_before_its_reply_is_removed_after_the_reply() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -342,7 +342,7 @@ async fn watch_dropped_before_its_reply_is_removed_after_the_reply() {
     assert_eq!(unwatched(&unwatch), ("/a", Kind::Data));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_yields_an_error_and_continues() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().namespace("app")).await;
@@ -361,7 +361,7 @@ async fn watch_yields_an_error_and_continues() {
     assert_eq!(data(watch.await.unwrap().0).as_deref(), Some("one"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_on_an_invalid_path_yields_one_error_and_ends() {
     let peer = Peer::start().await;
     let client = peer.client().build().unwrap();
@@ -371,7 +371,7 @@ async fn watch_on_an_invalid_path_yields_one_error_and_ends() {
     assert!(watch.next().await.is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_watch_ends_when_the_client_is_closed() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -390,7 +390,7 @@ async fn a_watch_ends_when_the_client_is_closed() {
     assert!(ended);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn once_deleted_completes_on_the_event_without_another_read() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -406,7 +406,7 @@ async fn once_deleted_completes_on_the_event_without_another_read() {
     conn.stays_silent(Duration::from_millis(20)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn once_deleted_detects_a_recreated_node() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -422,7 +422,7 @@ async fn once_deleted_detects_a_recreated_node() {
     soon("the deletion", deleted).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn once_deleted_completes_for_a_missing_node_and_leaves_no_watch() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -435,7 +435,7 @@ async fn once_deleted_completes_for_a_missing_node_and_leaves_no_watch() {
     conn.stays_silent(Duration::from_millis(20)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn once_deleted_removes_its_watch_on_drop() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;
@@ -453,7 +453,7 @@ async fn once_deleted_removes_its_watch_on_drop() {
     assert_eq!(unwatched(&unwatch), ("/a", Kind::Data));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn recursive_watch_yields_resync_and_then_every_change() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().namespace("app")).await;
@@ -477,7 +477,7 @@ async fn recursive_watch_yields_resync_and_then_every_change() {
     assert_eq!(unwatched(&unwatch), ("/app/tree", Kind::PersistentRecursive));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn recursive_watch_yields_resync_when_events_may_be_missing() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client()).await;

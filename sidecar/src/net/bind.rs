@@ -222,7 +222,7 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test(real_time = "needs the addresses of the host")]
     async fn invalid_listen_addresses_fail_immediately() {
         let long = format!("{}.q:1", "a".repeat(64));
         for (text, message) in [

@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn newest_and_oldest_take_turns_once_the_queue_is_full() {
         let backlog = Backlog::new();
         let mut queued = join_all((0..QUEUED_MAX).map(|_| backlog.slot())).await;
@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(order, [0, 1, 6, 2, 5, 3, 4]);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn cancelled_handshakes_do_not_block_the_others() {
         let backlog = Backlog::new();
         let queued = join_all((0..QUEUED_MAX).map(|_| backlog.slot())).await;

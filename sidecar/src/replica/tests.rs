@@ -1113,7 +1113,7 @@ fn watches_of_a_closed_connection_are_removed_in_batches() {
     assert_eq!(output(&other), ["1=ok", "Created /7"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sweeper_removes_leftover_watches_of_successive_connections() {
     let watch_limits = WatchLimits {
         watches_max: 1 << 20,

@@ -109,7 +109,7 @@ mod tests {
         Identity { member_id, disk_id, incarnation: 0, joined: true, ensemble_id: 7, list }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn interrupted_build_blocks_startup_and_can_be_rerun() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();

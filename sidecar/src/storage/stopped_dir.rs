@@ -211,7 +211,7 @@ mod tests {
         fs::write(dir.join("log/00000002.log.tmp"), "spare").unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn reading_a_stopped_directory_modifies_nothing() {
         let dir = tempfile::tempdir().unwrap();
         stopped(dir.path()).await;
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(files(dir.path()), before);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn replacement_is_rolled_back_after_crash_at_any_step() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();
@@ -257,7 +257,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn rollback_resumes_after_crash_at_any_step() {
         for steps in 0.. {
             let dir = tempfile::tempdir().unwrap();
@@ -286,7 +286,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn replace_installs_the_new_state_and_keeps_the_old_files() {
         let dir = tempfile::tempdir().unwrap();
         stopped(dir.path()).await;

@@ -1,9 +1,10 @@
 //! A client without grants in the access policy gets no data, name, count or event from any ZooKeeper operation.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use quorate::Admin;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use quorate_wire::{
     AddWatchMode, CreateKind, Delete, ErrorCode, GetPath, MultiOp, MultiRead, OpResult, Reconfig, Request, Response,
     SetAcl, SetData, SetWatches, WatcherType, create_flags,
@@ -116,7 +117,7 @@ fn all(path: &str) -> Vec<Request<'_>> {
 }
 
 async fn with_policy() -> (TestEnsemble, Client) {
-    let settings = TestEnsemble::builder().tick(Duration::from_secs(2)).settings(|config| {
+    let settings = TestEnsemble::builder().tick(timeouts::TICK).settings(|config| {
         config.super_digest = Some(ROOT.parse().unwrap());
         config.four_letter_words = "*".parse().unwrap();
     });
@@ -132,7 +133,7 @@ async fn with_policy() -> (TestEnsemble, Client) {
     (ensemble, root)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_without_grants_is_denied_every_operation_on_nodes() {
     let (ensemble, mut root) = with_policy().await;
     let mut stranger = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -174,7 +175,7 @@ async fn client_without_grants_is_denied_every_operation_on_nodes() {
     assert!(stranger.ask(Request::CloseSession).await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn four_letter_words_reveal_no_sessions_or_nodes_without_a_grant() {
     let (ensemble, mut root) = with_policy().await;
     root.ask(Request::Exists(GetPath { path: "/secret".into(), watch: true })).await.unwrap();
@@ -193,7 +194,7 @@ async fn four_letter_words_reveal_no_sessions_or_nodes_without_a_grant() {
 }
 
 /// Withdrawing a read grant stops the events of watches that are already set.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn policy_change_applies_to_existing_watches() {
     let (ensemble, mut root) = with_policy().await;
     let admin = Admin::new(ensemble.endpoints()).unwrap();

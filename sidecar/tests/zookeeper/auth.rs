@@ -1,8 +1,6 @@
 //! Authentication and ACLs.
 
-use std::time::Duration;
-
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use quorate_wire::{Acl, ClientInfo, CreateKind, ErrorCode, Request, Response, SetAcl, create_flags};
 
 use super::client::{Client, Message, auth, create, creation, delete, exists, get, get_data, member, set};
@@ -26,7 +24,7 @@ async fn acl_of(client: &mut Client, path: &str) -> Result<Vec<Acl>, ErrorCode> 
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn who_am_i_lists_ip_address_and_authenticated_identities() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -40,7 +38,7 @@ async fn who_am_i_lists_ip_address_and_authenticated_identities() {
     assert_eq!(clients, [info("digest", "u"), info("ip", "127.0.0.1")]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn auth_reply_arrives_in_request_order_with_zxid_zero() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -52,7 +50,7 @@ async fn auth_reply_arrives_in_request_order_with_zxid_zero() {
     assert!(client.reply().await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_auth_closes_the_connection_and_discards_later_requests() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -71,7 +69,7 @@ async fn failed_auth_closes_the_connection_and_discards_later_requests() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_permission_guards_its_operations() {
     let ensemble = member().await;
     let mut owner = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -108,7 +106,7 @@ async fn each_permission_guards_its_operations() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acls_are_validated_and_stored_as_in_zookeeper() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -147,7 +145,7 @@ async fn acls_are_validated_and_stored_as_in_zookeeper() {
     assert_eq!(stranger.ask(guarded("/mine", vec![nobody])).await, Err(ErrorCode::INVALID_ACL));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn ip_acls_match_by_cidr_prefix() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -165,7 +163,7 @@ async fn ip_acls_match_by_cidr_prefix() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn credentials_belong_to_the_connection_and_not_to_the_session() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -180,11 +178,9 @@ async fn credentials_belong_to_the_connection_and_not_to_the_session() {
     assert!(again.reply().await.is_ok() && again.reply().await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn superuser_bypasses_acls() {
-    let ensemble = TestEnsemble::builder()
-        .members(1)
-        .tick(Duration::from_secs(2))
+    let ensemble = timeouts::ensemble(1)
         .settings(|config| config.super_digest = Some(U_P.parse().unwrap()))
         .start()
         .await

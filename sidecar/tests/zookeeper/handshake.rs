@@ -5,7 +5,7 @@ use quorate_wire::{ConnectRequest, ConnectResponse, ErrorCode, Request, Response
 
 use super::client::{Client, Raw, auth, connect_frame, create, exists, get_data, member, new_session};
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn connect_response_has_the_read_only_flag_only_if_the_request_does() {
     let ensemble = member().await;
     for (read_only, bytes) in [(Some(false), 37), (Some(true), 37), (None, 36)] {
@@ -23,7 +23,7 @@ async fn connect_response_has_the_read_only_flag_only_if_the_request_does() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn null_or_empty_password_opens_a_session_with_a_16_byte_password() {
     let ensemble = member().await;
     for length in [-1, 0] {
@@ -47,7 +47,7 @@ async fn null_or_empty_password_opens_a_session_with_a_16_byte_password() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn requests_pipelined_after_the_handshake_are_answered_in_order() {
     let ensemble = member().await;
     let mut raw = Raw::connect(&ensemble.zookeeper_endpoint(1)).await;
@@ -67,7 +67,7 @@ async fn requests_pipelined_after_the_handshake_are_answered_in_order() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_timeout_is_clamped_to_minimum_and_maximum() {
     let ensemble = member().await;
     for (asked, granted) in [(1, 4_000), (i32::MIN, 4_000), (12_345, 12_345), (100_000_000, 40_000)] {
@@ -79,7 +79,7 @@ async fn session_timeout_is_clamped_to_minimum_and_maximum() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_that_has_seen_a_later_zxid_is_disconnected_without_a_response() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -94,7 +94,7 @@ async fn client_that_has_seen_a_later_zxid_is_disconnected_without_a_response() 
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn resuming_an_unknown_or_closed_session_returns_zeros_and_disconnects() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -120,7 +120,7 @@ async fn resuming_an_unknown_or_closed_session_returns_zeros_and_disconnects() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_wrong_password_does_not_disturb_the_owner() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -136,7 +136,7 @@ async fn a_wrong_password_does_not_disturb_the_owner() {
     assert_eq!(owner.stat("/e").await.unwrap().ephemeral_owner, owner.granted.session_id);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn resuming_a_session_closes_its_previous_connection() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -151,7 +151,7 @@ async fn resuming_a_session_closes_its_previous_connection() {
     assert_eq!(new.stat("/e").await.unwrap().ephemeral_owner, new.granted.session_id);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn resuming_a_session_can_change_its_timeout() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -162,7 +162,7 @@ async fn resuming_a_session_can_change_its_timeout() {
     assert_eq!(new.granted.timeout_ms, 5_000);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watches_do_not_carry_over_to_a_new_connection() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -188,7 +188,7 @@ fn java_random(seed: u64) -> [u8; 16] {
     bytes
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn password_cannot_be_derived_from_the_session_id() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);

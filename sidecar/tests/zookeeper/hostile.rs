@@ -14,7 +14,7 @@ use super::client::{
     new_session, open_acl, set,
 };
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_frame_length_closes_the_connection_without_a_response() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -30,7 +30,7 @@ async fn invalid_frame_length_closes_the_connection_without_a_response() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn requests_before_a_malformed_frame_are_answered() {
     let ensemble = member().await;
     for garbage in [&[0, 0, 0, 4, 0, 0, 0, 1][..], &[0, 0, 0, 0], &[0x7f, 0xff, 0xff, 0xff]] {
@@ -47,7 +47,7 @@ async fn requests_before_a_malformed_frame_are_answered() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn large_request_is_accepted_and_oversized_request_is_rejected() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -73,7 +73,7 @@ async fn large_request_is_accepted_and_oversized_request_is_rejected() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn truncated_requests_get_a_reply_and_keep_the_connection_open() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -118,7 +118,7 @@ async fn truncated_requests_get_a_reply_and_keep_the_connection_open() {
     assert!(other.stat("/").await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn random_requests_close_at_most_their_own_connection() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -151,7 +151,7 @@ async fn random_requests_close_at_most_their_own_connection() {
     assert!(other.stat("/").await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn partial_frames_do_not_block_other_clients() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -169,7 +169,7 @@ async fn partial_frames_do_not_block_other_clients() {
     assert!(other.stat("/").await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn partial_frames_share_a_memory_limit() {
     let ensemble = member().await;
@@ -198,7 +198,7 @@ async fn partial_frames_share_a_memory_limit() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn connection_without_a_handshake_is_closed_after_ten_seconds() {
     let ensemble = member().await;
@@ -213,7 +213,7 @@ async fn connection_without_a_handshake_is_closed_after_ten_seconds() {
     assert!(begun.elapsed() >= Duration::from_millis(9_900), "{:?}", begun.elapsed());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -246,7 +246,7 @@ async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
     assert!(writer.stat("/large").await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "detects expensive computation by its duration")]
 #[ignore = "second tier: long"]
 async fn repeated_requests_for_oversized_replies_do_not_block_other_clients() {
     let ensemble = member().await;
@@ -276,7 +276,7 @@ async fn repeated_requests_for_oversized_replies_do_not_block_other_clients() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "detects expensive computation by its duration")]
 async fn long_acls_and_many_credentials_do_not_block_other_clients() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -303,7 +303,7 @@ async fn long_acls_and_many_credentials_do_not_block_other_clients() {
     assert!(greedy.reply().await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watched_paths_have_a_memory_limit() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -321,7 +321,7 @@ async fn watched_paths_have_a_memory_limit() {
     assert_eq!(client.ask(exists("/short", false)).await, Err(ErrorCode::NO_NODE));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn slow_reader_gets_all_replies_in_order() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -336,7 +336,7 @@ async fn slow_reader_gets_all_replies_in_order() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn connections_per_address_are_limited() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
     let ensemble = builder.settings(|config| config.connections_per_address = 3).start().await.unwrap();

@@ -1,8 +1,6 @@
 //! How ZooKeeper clients see a full tree.
 
-use std::time::Duration;
-
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use quorate_wire::{Create, CreateKind, ErrorCode, MultiOp, Request, Response, create_flags};
 
 use super::client::{Client, create, creation, delete};
@@ -14,9 +12,9 @@ fn large(path: &str) -> Create<'_> {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn full_tree_rejects_writes_and_multis_as_over_quota() {
-    let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2)).memory_limit(32 << 20);
+    let builder = timeouts::ensemble(1).memory_limit(32 << 20);
     let ensemble = builder.start().await.unwrap();
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
     for number in 0..12 {

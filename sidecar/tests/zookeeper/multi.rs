@@ -39,7 +39,7 @@ async fn body_in_hex(client: &mut Client) -> String {
     reply[16..].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn multi_operations_see_earlier_ones_and_share_one_zxid() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -78,7 +78,7 @@ async fn multi_operations_see_earlier_ones_and_share_one_zxid() {
     assert_eq!(stat.num_children, 1);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn failed_multi_reports_the_failing_operation_in_zookeepers_encoding() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -96,7 +96,7 @@ async fn failed_multi_reports_the_failing_operation_in_zookeepers_encoding() {
     assert_eq!(body_in_hex(&mut client).await, expected);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_failed_multi_changes_nothing() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -113,7 +113,7 @@ async fn a_failed_multi_changes_nothing() {
     assert_eq!(next, "/p/x-0000000000");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn reply_to_an_empty_multi_is_only_the_terminator() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -123,7 +123,7 @@ async fn reply_to_an_empty_multi_is_only_the_terminator() {
     assert_eq!(body_in_hex(&mut client).await, "ffffffff01ffffffff");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn create2_container_and_ttl_results_include_a_stat() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -148,7 +148,7 @@ async fn create2_container_and_ttl_results_include_a_stat() {
     assert_eq!(with_stat, [false, true, true, true, true]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_operation_is_reported_at_its_index() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -172,7 +172,7 @@ async fn invalid_operation_is_reported_at_its_index() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn multi_with_an_illegal_operation_gets_a_marshalling_error() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -199,7 +199,7 @@ async fn multi_with_an_illegal_operation_gets_a_marshalling_error() {
     assert!(client.stat("/").await.is_ok(), "the connection stays");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn multi_read_returns_an_independent_result_for_each_read() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -224,7 +224,7 @@ async fn multi_read_returns_an_independent_result_for_each_read() {
     assert_eq!(client.take_events(), []);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn large_multi_returns_one_result_per_operation() {
     let ensemble = member().await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;

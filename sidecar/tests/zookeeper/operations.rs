@@ -14,7 +14,7 @@ async fn client() -> (quorate_sidecar::testing::TestEnsemble, Client) {
     (ensemble, client)
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn create_and_ping_replies_match_zookeeper_byte_for_byte() {
     let (_ensemble, mut client) = client().await;
     let asked =
@@ -29,7 +29,7 @@ async fn create_and_ping_replies_match_zookeeper_byte_for_byte() {
     assert_eq!(hex(&client.raw.frame().await.unwrap()), format!("fffffffe{}00000000", hex(&zxid)));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stat_tracks_a_node_from_creation_to_deletion() {
     let (_ensemble, mut client) = client().await;
 
@@ -67,7 +67,7 @@ async fn stat_tracks_a_node_from_creation_to_deletion() {
     assert_eq!(client.stat("/a").await, Err(ErrorCode::NO_NODE));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn initial_tree_matches_zookeeper() {
     let (_ensemble, mut client) = client().await;
 
@@ -80,7 +80,7 @@ async fn initial_tree_matches_zookeeper() {
     assert_eq!(client.ask(Request::GetAllChildrenNumber { path: "/".into() }).await, Ok(Response::Count(3)));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn null_data_is_distinct_from_empty_data() {
     let (_ensemble, mut client) = client().await;
     let mut null = creation(CreateKind::Create, "/null", "", 0);
@@ -100,7 +100,7 @@ async fn null_data_is_distinct_from_empty_data() {
     assert!(matches!(client.ask(get_data("/empty", false)).await, Ok(Response::Data { data: None, .. })));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_create_mode_produces_the_expected_node() {
     let (_ensemble, mut client) = client().await;
     let me = client.granted.session_id;
@@ -135,7 +135,7 @@ async fn each_create_mode_produces_the_expected_node() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sequence_numbers_count_every_child_creation() {
     let (_ensemble, mut client) = client().await;
     client.create_empty("/s").await;
@@ -150,7 +150,7 @@ async fn sequence_numbers_count_every_child_creation() {
     assert_eq!(client.create("/s/", "", sequential).await.unwrap(), "/s/0000000004");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_create_flags_and_ttls_are_rejected() {
     let (_ensemble, mut client) = client().await;
     let ttl = |flags, ttl_ms| {
@@ -184,7 +184,7 @@ async fn invalid_create_flags_and_ttls_are_rejected() {
     assert!(client.ask(ttl(5, (1 << 40) - 1)).await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn errors_have_zookeepers_precedence() {
     let (_ensemble, mut client) = client().await;
     client.create_empty("/t").await;
@@ -232,7 +232,7 @@ async fn errors_have_zookeepers_precedence() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn path_validation_matches_zookeeper() {
     let (_ensemble, mut client) = client().await;
 
@@ -244,7 +244,7 @@ async fn path_validation_matches_zookeeper() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn path_with_invalid_utf8_is_rejected() {
     let (_ensemble, mut client) = client().await;
     // The first path has a character outside the Basic Multilingual Plane, as the Java client encodes it.
@@ -261,7 +261,7 @@ async fn path_with_invalid_utf8_is_rejected() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn undecodable_request_gets_an_error_in_order_and_keeps_the_connection_open() {
     let (_ensemble, mut client) = client().await;
     let null_path = bytes_of("ffffffff00");
@@ -298,7 +298,7 @@ async fn undecodable_request_gets_an_error_in_order_and_keeps_the_connection_ope
     assert!(client.reply().await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn trailing_bytes_in_a_request_frame_are_ignored() {
     let (_ensemble, mut client) = client().await;
 
@@ -307,7 +307,7 @@ async fn trailing_bytes_in_a_request_frame_are_ignored() {
     assert!(client.reply().await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn internal_or_unknown_opcode_closes_the_connection_after_earlier_replies() {
     let (ensemble, mut observer) = client().await;
     observer.create_empty("/kept").await;
@@ -335,7 +335,7 @@ async fn internal_or_unknown_opcode_closes_the_connection_after_earlier_replies(
     assert_eq!(observer.stat("/behind").await, Err(ErrorCode::NO_NODE), "later requests are not executed");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_a_session_deletes_its_ephemerals_and_then_disconnects() {
     let (ensemble, mut watcher) = client().await;
     let mut closer = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -354,7 +354,7 @@ async fn closing_a_session_deletes_its_ephemerals_and_then_disconnects() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn session_with_15000_ephemerals_can_be_closed() {
     let (ensemble, mut other) = client().await;
@@ -374,7 +374,7 @@ async fn session_with_15000_ephemerals_can_be_closed() {
     assert_eq!(other.stat("/p").await.unwrap().num_children, 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sync_echoes_any_path() {
     let (_ensemble, mut client) = client().await;
 
@@ -384,7 +384,7 @@ async fn sync_echoes_any_path() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn get_ephemerals_filters_by_path_prefix() {
     let (ensemble, mut client) = client().await;
     let mut other = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -409,7 +409,7 @@ async fn get_ephemerals_filters_by_path_prefix() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn descendants_are_counted_without_the_node_itself() {
     let (_ensemble, mut client) = client().await;
     for path in ["/a", "/a/b", "/a/b/c", "/a/d"] {
@@ -424,7 +424,7 @@ async fn descendants_are_counted_without_the_node_itself() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn reconfig_and_sasl_get_zookeepers_replies_when_disabled() {
     let (_ensemble, mut client) = client().await;
     let reconfig = Reconfig { joining: None, leaving: Some("2".into()), new_members: None, current_config_id: -1 };
@@ -434,7 +434,7 @@ async fn reconfig_and_sasl_get_zookeepers_replies_when_disabled() {
     let Some(Message::Reply { zxid: 0, result: Ok(Response::Token(None)), .. }) = client.hear().await else { panic!() };
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn checking_or_removing_a_missing_watch_returns_no_watcher() {
     let (_ensemble, mut client) = client().await;
     client.ask(Request::AddWatch { path: "/w".into(), mode: AddWatchMode::Recursive }).await.unwrap();
@@ -449,7 +449,7 @@ async fn checking_or_removing_a_missing_watch_returns_no_watcher() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn ten_thousand_mixed_requests_are_answered_in_their_order() {
     let (_ensemble, mut client) = client().await;
     client.create_empty("/n").await;
@@ -498,7 +498,7 @@ async fn ten_thousand_mixed_requests_are_answered_in_their_order() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_ping_is_answered_while_writes_wait() {
     let (_ensemble, mut client) = client().await;
     client.send_all(&[create("/a", "", 0), Request::Ping, create("/b", "", 0), Request::Ping]).await;
@@ -533,7 +533,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The list exceeds the reply size limit of the gRPC listener.
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn long_lists_of_children_and_ephemerals_are_not_truncated() {
     let ensemble = member().await;

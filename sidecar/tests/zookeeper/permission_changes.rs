@@ -63,7 +63,7 @@ impl Setup {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn one_shot_watches_fire_for_what_they_missed_when_the_policy_permits_it() {
     let mut setup = Setup::start().await;
     for path in ["/a/changed", "/a/deleted", "/a/same", "/a/new", "/a/transient"] {
@@ -93,7 +93,7 @@ async fn one_shot_watches_fire_for_what_they_missed_when_the_policy_permits_it()
     setup.assert_events(&[(NodeDataChanged, "/a/same"), (NodeCreated, "/a/transient")]).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watches_catch_up_when_an_acl_permits_it_or_is_deleted_with_its_node() {
     let mut setup = Setup::start().await;
     for path in ["/a/changed", "/a/deleted"] {
@@ -114,7 +114,7 @@ async fn watches_catch_up_when_an_acl_permits_it_or_is_deleted_with_its_node() {
     setup.assert_events(&missed).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_missed_event_survives_a_reconnect_before_or_after_the_permission_returns() {
     for is_granted_first in [false, true] {
         let mut setup = Setup::start().await;
@@ -137,7 +137,7 @@ async fn a_missed_event_survives_a_reconnect_before_or_after_the_permission_retu
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_persistent_watch_is_disconnected_only_when_the_policy_permits_it_again() {
     let mut setup = Setup::start().await;
     setup.watcher.ask(Request::AddWatch { path: "/a".into(), mode: AddWatchMode::Recursive }).await.unwrap();
@@ -153,7 +153,7 @@ async fn a_persistent_watch_is_disconnected_only_when_the_policy_permits_it_agai
     assert_eq!(resumed.unwrap().granted.session_id, setup.watcher.granted.session_id);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_client_with_very_many_watches_is_disconnected_only_by_a_change_that_affects_it() {
     let mut setup = Setup::start().await;
     let exist = (0..66_000).map(|n| format!("/a/{n:x}").into()).collect();
@@ -167,7 +167,7 @@ async fn a_client_with_very_many_watches_is_disconnected_only_by_a_change_that_a
     setup.watcher.ended().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watch_that_is_restored_before_authentication_fires_after_it() {
     let mut setup = Setup::start().await;
     setup.grant("/typo").await;

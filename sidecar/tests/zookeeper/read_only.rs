@@ -13,7 +13,7 @@ fn reader() -> ConnectRequest {
     ConnectRequest { read_only: Some(true), ..new_session() }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn member_without_quorum_serves_read_only_clients_until_quorum_returns() {
     let mut ensemble = ensemble(3).await;
     let mut writer = Client::open(&ensemble.zookeeper_endpoint(1)).await;

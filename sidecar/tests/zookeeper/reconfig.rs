@@ -96,7 +96,7 @@ fn listed(answer: Result<Response, ErrorCode>) -> (Vec<u8>, i64) {
     (ids.collect(), text.split_once("version=").map_or(0, |(_, hex)| i64::from_str_radix(hex, 16).unwrap()))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn member_that_was_just_removed_can_be_added_again() {
     let first = Member::first().await;
     let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));
@@ -116,7 +116,7 @@ async fn member_that_was_just_removed_can_be_added_again() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn pipelined_requests_see_earlier_reconfigs_but_not_later_ones() {
     let first = Member::first().await;
     let (second, third) = tokio::join!(first.joiner(2), first.joiner(3));
@@ -152,7 +152,7 @@ async fn pipelined_requests_see_earlier_reconfigs_but_not_later_ones() {
     assert_eq!(listed(second.root().await.ask(Request::Reconfig(alone)).await), (vec![], 0));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stalled_reconfig_blocks_all_requests_but_pings_and_can_be_reverted() {
     let first = Member::first().await;
     let _second = first.joiner(2).await;
@@ -172,7 +172,7 @@ async fn stalled_reconfig_blocks_all_requests_but_pings_and_can_be_reverted() {
     waits.reply().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_reconfig_is_rejected_and_changes_nothing() {
     let first = Member::first().await;
     let mut client = first.root().await;
@@ -208,7 +208,7 @@ async fn invalid_reconfig_is_rejected_and_changes_nothing() {
     assert_eq!(first.admin().members().await.unwrap().version, 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn reconfig_is_rejected_if_quorum_would_depend_on_a_failed_member() {
     let first = Member::first().await;
@@ -238,7 +238,7 @@ async fn reconfig_is_rejected_if_quorum_would_depend_on_a_failed_member() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn reconfig_needs_permission_from_both_acl_and_access_policy() {
     let first = Member::first().await;
     let mut anybody = Client::open(&first.zookeeper_address()).await;

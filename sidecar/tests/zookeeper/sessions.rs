@@ -7,7 +7,7 @@ use quorate_wire::{AddWatchMode, ConnectRequest, ErrorCode, EventType, Request, 
 
 use super::client::{Client, PATIENCE, delete, ensemble, eventually, exists, get_data, member, new_session, set};
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_session_that_is_silent_expires_with_its_ephemerals() {
     let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_millis(100)).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);
@@ -26,7 +26,7 @@ async fn a_session_that_is_silent_expires_with_its_ephemerals() {
     assert_eq!((dead.granted.timeout_ms, dead.granted.session_id), (0, 0));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn requests_alone_keep_a_session_alive() {
     let ensemble = TestEnsemble::builder().members(1).tick(Duration::from_secs(1)).start().await.unwrap();
@@ -44,7 +44,7 @@ async fn requests_alone_keep_a_session_alive() {
     assert!(client.stat("/e").await.is_ok());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_session_moves_between_members_with_its_ephemerals_and_its_watches() {
     let ensemble = ensemble(3).await;
     let mut old = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -66,7 +66,7 @@ async fn a_session_moves_between_members_with_its_ephemerals_and_its_watches() {
     old.ended().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn write_on_a_superseded_connection_is_neither_applied_nor_answered() {
     let ensemble = ensemble(3).await;
     let mut old = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -83,7 +83,7 @@ async fn write_on_a_superseded_connection_is_neither_applied_nor_answered() {
     assert_eq!(new.stat("/old").await, Err(ErrorCode::NO_NODE));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_survives_leader_crash_and_gets_missed_events() {
     let mut ensemble = ensemble(3).await;
     let leader = ensemble.leader().await.unwrap();
@@ -122,7 +122,7 @@ async fn session_survives_leader_crash_and_gets_missed_events() {
     assert_eq!(watcher.event().await, (EventType::NodeCreated, "/r".into()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acknowledged_writes_survive_a_crash_of_all_members() {
     let mut ensemble = ensemble(3).await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -141,7 +141,7 @@ async fn acknowledged_writes_survive_a_crash_of_all_members() {
     assert_eq!((data.as_deref(), stat.ephemeral_owner), (Some(&b"kept"[..]), client.granted.session_id));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn graceful_shutdown_disconnects_clients_and_keeps_their_sessions() {
     let mut ensemble = ensemble(3).await;
     let mut client = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -156,7 +156,7 @@ async fn graceful_shutdown_disconnects_clients_and_keeps_their_sessions() {
 }
 
 /// Curator reports each disconnection as `SUSPENDED`, and ZooKeeper causes one.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_member_disconnects_a_client_once_when_it_shuts_down() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
     let mut ensemble = builder.leave_within(Duration::from_secs(4)).start().await.unwrap();
@@ -175,7 +175,7 @@ async fn only_member_disconnects_a_client_once_when_it_shuts_down() {
     assert!(after >= Duration::from_secs(4), "it could have reconnected after {after:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stopping_member_serves_a_reconnected_client_until_it_owns_no_ephemerals() {
     let builder = TestEnsemble::builder().members(3).tick(Duration::from_secs(2));
     let mut ensemble = builder.leave_within(Duration::from_secs(3600)).start().await.unwrap();
@@ -211,7 +211,7 @@ async fn reconnect(address: &str, request: &ConnectRequest) -> Client {
     tokio::time::timeout(PATIENCE, connected).await.expect("the session is served again")
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn zookeeper_and_grpc_clients_see_each_others_writes() {
     let ensemble = member().await;
     let mut zookeeper = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -226,7 +226,7 @@ async fn zookeeper_and_grpc_clients_see_each_others_writes() {
     assert_eq!(zookeeper.event().await, (EventType::NodeCreated, "/n".into()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn sessions_over_the_rate_limit_are_rejected_and_can_retry() {
     let few = |config: &mut quorate_sidecar::Config| {
         config.sessions_per_second = 2;
@@ -250,7 +250,7 @@ async fn sessions_over_the_rate_limit_are_rejected_and_can_retry() {
     eventually("a rejected session is admitted", async || Client::connect(&address, &request).await.is_some()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn silent_session_expires_even_while_it_receives_events() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);

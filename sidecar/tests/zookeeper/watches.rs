@@ -49,7 +49,7 @@ async fn arm(client: &mut Client, how: Arm, path: &str) {
     assert!(matches!((how, &answer), (_, Ok(_)) | (Arm::Exists, Err(ErrorCode::NO_NODE))), "{how:?} {answer:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_watch_kind_delivers_the_same_events_as_in_zookeeper() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
 
@@ -118,7 +118,7 @@ async fn each_watch_kind_delivers_the_same_events_as_in_zookeeper() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deletion_sends_one_event_for_data_and_child_watches() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.create_empty("/d").await;
@@ -131,7 +131,7 @@ async fn deletion_sends_one_event_for_data_and_child_watches() {
     assert_eq!(heard(&mut watcher).await, events(&[(Deleted, "/d"), (Children, "/")]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_exists_sets_a_watch_on_a_missing_node() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     arm(&mut watcher, Arm::Exists, "/x").await;
@@ -145,7 +145,7 @@ async fn only_exists_sets_a_watch_on_a_missing_node() {
     assert_eq!(heard(&mut watcher).await, events(&[(Created, "/x")]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn event_has_the_zxid_of_its_write_and_precedes_replies_that_reflect_it() {
     let (_ensemble, mut client, mut writer) = pair().await;
     client.create_empty("/own").await;
@@ -172,7 +172,7 @@ async fn event_has_the_zxid_of_its_write_and_precedes_replies_that_reflect_it() 
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_operation_of_a_multi_fires_watches_in_order() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     arm(&mut watcher, Arm::Exists, "/m").await;
@@ -187,7 +187,7 @@ async fn each_operation_of_a_multi_fires_watches_in_order() {
     assert_eq!(heard(&mut watcher).await, events(&expected));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unreadable_nodes_fire_no_events() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.ask(auth("digest", "w:w")).await.unwrap();
@@ -207,7 +207,7 @@ async fn unreadable_nodes_fire_no_events() {
     assert_eq!(watcher.ask(exists("/r", true)).await.map(|_| ()), Ok(()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unreadable_node_created_and_deleted_in_one_multi_fires_no_events() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.create_empty("/r").await;
@@ -226,7 +226,7 @@ async fn unreadable_node_created_and_deleted_in_one_multi_fires_no_events() {
     assert_eq!(heard(&mut watcher).await, events(&once), "only what may be read");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_unreadable_node_is_not_watched() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     let mut hidden = creation(CreateKind::Create, "/hidden", "", 0);
@@ -239,7 +239,7 @@ async fn an_unreadable_node_is_not_watched() {
     assert_eq!(watcher.ask(check).await, Err(ErrorCode::NO_WATCHER));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn set_watches2_delivers_missed_events_and_restores_other_watches() {
     let (ensemble, mut watcher, mut writer) = pair().await;
     for path in ["/same", "/changed", "/gone", "/again", "/parent", "/still"] {
@@ -305,7 +305,7 @@ async fn set_watches2_delivers_missed_events_and_restores_other_watches() {
     assert_eq!(heard(&mut watcher).await, events(&expected));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn legacy_set_watches_delivers_missed_events() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.create_empty("/n").await;
@@ -316,7 +316,7 @@ async fn legacy_set_watches_delivers_missed_events() {
     assert_eq!(watcher.take_events(), events(&[(Data, "/n")]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn watcher_gets_every_event_of_the_largest_multi() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
@@ -329,7 +329,7 @@ async fn watcher_gets_every_event_of_the_largest_multi() {
     assert_eq!(heard(&mut watcher).await.len(), 16_384);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn set_watches_delivers_12000_missed_events() {
     let (_ensemble, mut watcher, _writer) = pair().await;
     let data: Vec<_> = (0..12_000).map(|n| format!("/m{n}").into()).collect();
@@ -341,7 +341,7 @@ async fn set_watches_delivers_12000_missed_events() {
     assert_eq!(told[11_999], (Deleted, "/m11999".to_owned()));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn set_watches_sends_no_events_for_unreadable_nodes() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     let mut hidden = creation(CreateKind::Create, "/hidden", "", 0);
@@ -355,7 +355,7 @@ async fn set_watches_sends_no_events_for_unreadable_nodes() {
     assert_eq!(watcher.take_events(), []);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn watches_are_removed_by_kind() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.create_empty("/w").await;
@@ -386,7 +386,7 @@ async fn watches_are_removed_by_kind() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn closing_a_session_fires_watches_for_each_ephemeral() {
     let (ensemble, mut watcher, _writer) = pair().await;
     let mut owner = Client::open(&ensemble.zookeeper_endpoint(1)).await;
@@ -406,7 +406,7 @@ async fn closing_a_session_fires_watches_for_each_ephemeral() {
     assert_eq!(told.len(), 4);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn setting_an_acl_fires_nothing() {
     let (_ensemble, mut watcher, mut writer) = pair().await;
     writer.create_empty("/a").await;

@@ -19,7 +19,7 @@ pub(super) async fn word(address: &str, word: &str) -> String {
     String::from_utf8(raw.rest().await).unwrap()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn word_is_answered_and_the_connection_closed() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -29,7 +29,7 @@ async fn word_is_answered_and_the_connection_closed() {
     assert_eq!(word(&address, "isro").await, "rw");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "the simulated network merges consecutive writes")]
 async fn response_arrives_in_a_single_read() {
     let ensemble = member().await;
     for asked in ["ruok", "srvr", "stat", "mntr", "conf"] {
@@ -45,7 +45,7 @@ async fn response_arrives_in_a_single_read() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn disabled_word_gets_an_error_and_unknown_word_gets_no_response() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -56,7 +56,7 @@ async fn disabled_word_gets_an_error_and_unknown_word_gets_no_response() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn srvr_has_the_lines_that_clients_parse() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -93,7 +93,7 @@ async fn srvr_has_the_lines_that_clients_parse() {
     assert!(text.ends_with('\n'));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn srvr_and_mntr_report_leader_and_follower_roles() {
     let ensemble = ensemble(3).await;
     let leader = ensemble.leader().await.unwrap();
@@ -111,7 +111,7 @@ async fn srvr_and_mntr_report_leader_and_follower_roles() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn conf_lists_the_same_members_as_the_config_node() {
     let ensemble = ensemble(3).await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -138,7 +138,7 @@ fn numbers(mntr: &str) -> BTreeMap<String, String> {
     mntr.lines().map(pair).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn mntr_counts_nodes_watches_sessions_and_packets() {
     let ensemble = member().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -171,7 +171,7 @@ async fn mntr_counts_nodes_watches_sessions_and_packets() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn listing_words_report_connections_sessions_and_watches() {
     let ensemble = every_word().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -209,7 +209,7 @@ async fn listing_words_report_connections_sessions_and_watches() {
     assert_eq!(word(&address, "wchp").await, format!("/e\n\t{session}\n\n"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn conf_envi_dirs_hash_and_gtmk_use_zookeepers_formats() {
     let ensemble = every_word().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -235,7 +235,7 @@ async fn conf_envi_dirs_hash_and_gtmk_use_zookeepers_formats() {
     assert_eq!(word(&address, "gtmk").await, "0");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn srst_and_crst_reset_statistics() {
     let ensemble = every_word().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -254,7 +254,7 @@ async fn srst_and_crst_reset_statistics() {
     assert!(text.contains(&format!(" /{peer}[1](queued=0,recved=0,sent=0,")), "{text}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn mntr_reports_latencies_sizes_and_quotas() {
     let ensemble = every_word().await;
     let address = ensemble.zookeeper_endpoint(1);
@@ -305,7 +305,7 @@ async fn mntr_reports_latencies_sizes_and_quotas() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn mntr_counts_rejected_and_dropped_connections_and_auth_failures() {
     let one_by_one = |config: &mut quorate_sidecar::Config| {
         config.sessions_per_second = 1;

@@ -6,7 +6,7 @@
 //!
 //! | Variable | Effect |
 //! |---|---|
-//! | `QUORATE_TEST_SEED=7` | Selects the order of threads, the network's latencies and all random numbers. Default: 1. |
+//! | `QUORATE_TEST_SEED=7` | Selects the order of threads, the latencies and all random numbers. Default: 1. |
 //! | `QUORATE_TEST_CLOCK=real` | Runs the tests in real time, as they do where the machine is not supported |
 
 use std::{
@@ -76,7 +76,7 @@ impl Test {
     }
 
     fn dispatch(&self, test: &dyn Fn() -> ExitCode) -> ExitCode {
-        if is_simulated() {
+        if child::is_this_process() {
             child::run_here(test)
         } else if self.needs_real_time || !is_simulation_enabled() {
             test()
@@ -98,22 +98,16 @@ impl Test {
     }
 }
 
-/// Whether this process runs on the simulated machine.
-pub fn is_simulated() -> bool {
-    child::is_this_process()
-}
-
 /// Whether tests run on the simulated machine unless they ask for real time.
-pub fn is_simulation_enabled() -> bool {
-    match env::var(CLOCK_VARIABLE).as_deref() {
-        Ok("real") => false,
-        Ok("simulated" | "") | Err(env::VarError::NotPresent) => IS_SUPPORTED,
-        other => panic!("invalid value {other:?} for {CLOCK_VARIABLE}: expected `real` or `simulated`"),
+fn is_simulation_enabled() -> bool {
+    match env::var_os(CLOCK_VARIABLE).filter(|clock| !clock.is_empty()) {
+        None => IS_SUPPORTED,
+        Some(clock) if clock == "real" => false,
+        Some(clock) => panic!("invalid value {clock:?} for {CLOCK_VARIABLE}: expected `real`"),
     }
 }
 
-/// The seed of this run of the tests. A test in real time derives its random numbers from it.
-pub fn seed() -> u64 {
+fn seed() -> u64 {
     let Some(seed) = env::var_os(SEED_VARIABLE).filter(|seed| !seed.is_empty()) else { return 1 };
     let parsed = seed.to_str().and_then(|seed| seed.parse().ok());
     parsed.unwrap_or_else(|| panic!("invalid value {seed:?} for {SEED_VARIABLE}: expected an unsigned integer"))

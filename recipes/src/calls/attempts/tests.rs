@@ -78,7 +78,7 @@ fn slow_a() -> Scripted<'static> {
     Scripted { slow: "a", ..Scripted::default() }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unprocessed_call_is_always_retried() {
     for outcome in [NotConnected, NotProcessed] {
         let (tried, response) = with_outcomes(3, &[("a", outcome), ("b", outcome)], ONCE).await;
@@ -88,7 +88,7 @@ async fn unprocessed_call_is_always_retried() {
     assert_eq!(with_outcomes(5, &all, ONCE).await.0.len(), 5, "each instance is tried once");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn possibly_processed_call_is_retried_only_if_idempotent() {
     for outcome in [Lost, SERVER_ERROR, Unavailable, GATEWAY_ERROR, TimedOut] {
         assert_eq!(with_outcomes(3, &[("a", outcome)], ONCE).await, ("a".into(), "a".into()), "{outcome:?}");
@@ -219,7 +219,7 @@ async fn pending_read_leaves_an_ejected_instance_only_after_its_declared_time() 
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instance_that_resumes_during_its_first_probe_needs_no_trial() {
     let (calls, port) = calls(1);
     let listener = port.listen(8).unwrap();
@@ -237,7 +237,7 @@ async fn instance_that_resumes_during_its_first_probe_needs_no_trial() {
     quorate_testkit::wait::eventually("the instance to return", async || a.stats().is_responsive()).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn put_is_retried_only_after_a_finished_attempt() {
     for (outcome, tried) in [
         (Lost, "ab"),

@@ -102,7 +102,7 @@ mod tests {
     }
 
     /// The tests build tonic with TLS. For an `http` endpoint it writes what a build without TLS writes for `https`.
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn plaintext_http2_never_reaches_an_https_endpoint() {
         let (client, mut server) = duplex(4096);
         let guard = TlsGuard::new(client, Uri::from_static("https://localhost:8443"));

@@ -208,7 +208,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn non_wildcard_listen_address_is_advertised() {
         for listening in ["10.0.0.8", "127.0.0.1"] {
             assert_eq!(
@@ -218,7 +218,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn wildcard_listener_advertises_the_only_routable_address() {
         let hints = AddressHints { is_development: true, ..AddressHints::default() };
         let container = [
@@ -235,14 +235,14 @@ mod tests {
         assert_eq!(chosen("::", &container[2..], &hints).await, Ok("fd00::9".into()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn container_bridge_does_not_hide_the_address_of_an_ipv6_host() {
         let interfaces = [LAPTOP[1], ("fd00::9", "eth0")];
 
         assert_eq!(chosen("::", &interfaces, &AddressHints::default()).await, Ok("fd00::9".into()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn route_to_a_remote_ensemble_precedes_the_default_route() {
         for (servers, expected) in [
             ("10.1.1.1:7101", "10.8.0.2"),
@@ -259,7 +259,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn registration_keeps_its_address_while_the_host_has_it() {
         let hints = AddressHints { registered: vec!["10.8.0.2".into()], ..AddressHints::default() };
 
@@ -268,14 +268,14 @@ mod tests {
         assert_eq!(chosen(EVERY, &[LAPTOP[1], LAPTOP[3]], &hints).await, Ok("192.168.1.5".into()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn registration_keeps_neither_a_container_bridge_nor_an_address_that_it_would_never_choose() {
         let hints = AddressHints { registered: vec!["172.17.0.1".into(), "fd00::9".into()], ..AddressHints::default() };
 
         assert_eq!(chosen("::", &[LAPTOP[1], LAPTOP[3], ("fd00::9", "wlan0")], &hints).await, Ok("192.168.1.5".into()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn loopback_is_used_only_with_a_development_ensemble() {
         let mut hints = AddressHints { is_development: true, ..AddressHints::default() };
         assert_eq!(chosen(EVERY, &LAPTOP[..1], &hints).await, Ok("127.0.0.1".into()));
@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(chosen(EVERY, &LAPTOP, &hints).await, Ok("192.168.1.5".into()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn ambiguous_or_missing_address_error_names_the_variable_to_set() {
         let hints = AddressHints::default();
         let several = chosen(EVERY, &[("10.0.0.9", "eth0"), ("172.17.0.1", "docker0")], &hints).await.unwrap_err();

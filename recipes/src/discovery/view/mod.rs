@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[cfg(any(feature = "grpc", feature = "http"))]
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn waiting_for_a_change_ignores_earlier_ones() {
         let (publisher, view) = ServiceView::new("orders".into(), snapshot(&[]).into(), None);
         publisher.publish(snapshot(&[]).into());
@@ -556,7 +556,7 @@ mod tests {
         changed.await;
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn changes_from_now_omits_existing_instances() {
         let (publisher, view) = ServiceView::new("orders".into(), snapshot(&[("a", 1)]).into(), None);
         let mut all = view.changes();

@@ -103,7 +103,7 @@ where
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn grpc_call_behaves_like_a_direct_call() {
     let received = Received::default();

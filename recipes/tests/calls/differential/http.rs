@@ -104,7 +104,7 @@ fn describe(error: &reqwest::Error) -> String {
     format!("{error} {kinds:?}")
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn http_call_behaves_like_a_direct_call() {
     let received = Received::default();

@@ -18,7 +18,7 @@ async fn reveals(client: &Client, text: &str) -> bool {
     nodes(client, "/config.quorate-history").await.values().any(|data| String::from_utf8_lossy(data).contains(text))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn grants_on_settings_cover_their_history() {
     let ensemble = ensemble(1).await;
     let admin = Admin::new(ensemble.endpoints()).unwrap();
@@ -53,7 +53,7 @@ async fn grants_on_settings_cover_their_history() {
     assert!(undo_latest(&history(&bot)).await.apply().await.unwrap().warning.is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acl_of_a_setting_hides_its_values_and_is_restored() {
     let ensemble = ensemble(1).await;
     let ann = user(&ensemble, "ann").await;
@@ -76,7 +76,7 @@ async fn acl_of_a_setting_hides_its_values_and_is_restored() {
     assert!(!reveals(&bob, "hunter2").await);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acl_of_a_setting_survives_a_change_of_its_spelling() {
     let ensemble = ensemble(1).await;
     let ann = user(&ensemble, "ann").await;
@@ -95,7 +95,7 @@ async fn acl_of_a_setting_survives_a_change_of_its_spelling() {
     assert!(!reveals(&eve, "hunter2").await);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn later_acl_hides_earlier_values_even_after_a_removal() {
     let ensemble = ensemble(1).await;
     let ann = user(&ensemble, "ann").await;
@@ -109,7 +109,7 @@ async fn later_acl_hides_earlier_values_even_after_a_removal() {
     assert_eq!(summary(&history(&ann)).await, ["edit password:hunter2>-", "edit password:->hunter2"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acl_of_a_context_hides_its_history() {
     let ensemble = ensemble(1).await;
     let ann = user(&ensemble, "ann").await;
@@ -128,7 +128,7 @@ async fn acl_of_a_context_hides_its_history() {
     assert_eq!(ann.get_acl("/config/orders").await.unwrap().acl, only("ann"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn default_acl_of_a_client_protects_its_values_but_not_the_shared_root() {
     let ensemble = ensemble(1).await;
     let open = client(&ensemble).await;
@@ -144,7 +144,7 @@ async fn default_acl_of_a_client_protects_its_values_but_not_the_shared_root() {
     assert!(stock.edit().set("a", 1).apply().await.unwrap().warning.is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn edit_succeeds_without_permission_for_its_record() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -157,7 +157,7 @@ async fn edit_succeeds_without_permission_for_its_record() {
     assert_eq!(client.get("/config/orders/a").await.unwrap().data, "2");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn identity_never_contains_a_password() {
     let ensemble = ensemble(1).await;
     let without_user = Client::builder(ensemble.endpoints()).auth("digest", "hunter2").connect().await.unwrap();

@@ -5,13 +5,13 @@ use quorate_recipes::config::{HistoryError, HistoryWarning};
 
 use super::{DIRECTORY, client, ensemble, history, history_error, nodes, orders, put, summary, undo_latest};
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn concurrent_edits_of_different_keys_succeed_and_leave_a_bounded_tree() {
     check_bounded(160).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "slow"]
 async fn ten_thousand_edits_leave_a_bounded_tree() {
     check_bounded(10_000).await;
@@ -39,7 +39,7 @@ async fn check_bounded(edits: usize) {
     assert!(matches!(history_error(too_old), HistoryError::TooOld { .. }));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn large_edits_succeed_and_their_history_is_bounded_in_bytes() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -61,7 +61,7 @@ async fn large_edits_succeed_and_their_history_is_bounded_in_bytes() {
     assert_eq!(client.children("/config/orders").await.unwrap().names, ["large"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn edit_succeeds_when_a_quota_rejects_its_record() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -81,7 +81,7 @@ async fn edit_succeeds_when_a_quota_rejects_its_record() {
     assert_eq!(summary(&history).await, ["direct a:1>2", "edit b:-><unknown>", "edit a:->1"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn purge_deletes_nodes_that_are_not_records() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -55,7 +55,7 @@ fn history_error<T: std::fmt::Debug>(result: Result<T, ConfigError>) -> HistoryE
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn edit_of_several_contexts_is_one_entry_in_the_same_transaction() {
     let ensemble = ensemble(1).await;
     let client = Client::builder(ensemble.endpoints()).auth("digest", "ann:secret").connect().await.unwrap();
@@ -77,7 +77,7 @@ async fn edit_of_several_contexts_is_one_entry_in_the_same_transaction() {
     assert!(summary(&History::new(&client, "/config", "order")).await.is_empty());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn undo_detects_later_changes_and_can_be_repeated() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -101,7 +101,7 @@ async fn undo_detects_later_changes_and_can_be_repeated() {
     assert!(matches!(history_error(history.restore(bad + 1000).await), HistoryError::NoRevision { .. }));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn direct_changes_are_shown_and_are_conflicts() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -140,7 +140,7 @@ async fn direct_changes_are_shown_and_are_conflicts() {
     assert_eq!(Vec::from_iter(nodes(&client, "/config/orders").await.into_values()), ["1", "1", "1"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn direct_change_of_an_unrecorded_value_cannot_be_undone() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -152,7 +152,7 @@ async fn direct_change_of_an_unrecorded_value_cannot_be_undone() {
     assert_eq!(error, HistoryError::Incomplete { keys: vec!["a".into()] });
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deleted_settings_can_be_restored_until_their_history_is_purged() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await.namespace("team").unwrap();
@@ -175,7 +175,7 @@ async fn deleted_settings_can_be_restored_until_their_history_is_purged() {
     assert!(matches!(history_error(history.restore(revision).await), HistoryError::TooOld { .. }));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn history_survives_recoveries_of_the_ensemble() {
     let mut ensemble = ensemble(1).await;
     let old = client(&ensemble).await;
@@ -202,7 +202,7 @@ async fn history_survives_recoveries_of_the_ensemble() {
     assert_eq!(Vec::from_iter(nodes(&client, "/config/orders").await.into_values()), ["1", "1", "0", "0"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn history_of_a_nested_application_is_not_listed_and_is_masked() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
@@ -220,7 +220,7 @@ async fn history_of_a_nested_application_is_not_listed_and_is_masked() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn damaged_record_cannot_add_a_future_revision() {
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;

@@ -52,7 +52,7 @@ fn random_edit(mut edit: Edit, rng: &mut Rng) -> Edit {
     edit
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn rolling_back_any_series_of_edits_restores_the_exact_nodes() {
     let ensemble = ensemble(1).await;

@@ -1,14 +1,10 @@
 //! Applies the timeouts of [`quorate_testkit::timeouts`] to servers and clients, so that they outlast a pause of the host.
-//!
-//! A single voter keeps the default election timeout. It cannot lose an election, and a long timeout would delay its
-//! start by a tenth of that timeout.
 
 use std::{ffi::OsStr, process::Command, time::Duration};
 
 use quorate::{Client, ClientBuilder, IntoSeeds};
-use quorate_sidecar::testing::TestEnsembleBuilder;
-use quorate_testkit::timeouts::{self, TICK};
-pub(crate) use quorate_testkit::timeouts::{ELECTION, SESSION};
+use quorate_testkit::timeouts::TICK;
+pub(crate) use quorate_testkit::timeouts::{ELECTION, SESSION, ensemble};
 
 use crate::process::quorate;
 
@@ -17,15 +13,6 @@ pub(crate) const SHORT_TICK: Duration = Duration::from_millis(500);
 
 /// The election timeout for a test that waits until a server notices that it has no quorum.
 pub(crate) const SHORT_ELECTION: Duration = Duration::from_millis(600);
-
-/// The default of `quorate serve`.
-const SINGLE_VOTER_ELECTION: Duration = Duration::from_millis(1_200);
-
-/// Returns a builder for an ensemble in this process.
-pub(crate) fn ensemble(members: u8) -> TestEnsembleBuilder {
-    let builder = timeouts::ensemble(members);
-    if members == 1 { builder.election_timeout(SINGLE_VOTER_ELECTION) } else { builder }
-}
 
 /// Builds a command that starts a server. The tick is in its environment, so that a test's flags override it.
 pub(crate) fn server<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Command {

@@ -1,7 +1,5 @@
 //! HTTP callers get the same access decisions as gRPC clients.
 
-use std::time::Duration;
-
 use hyper::Method;
 use quorate::{Acl, Admin, Client, Error, Permissions};
 use quorate_recipes::{
@@ -9,6 +7,7 @@ use quorate_recipes::{
     discovery::{Discovery, DiscoveryError},
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use serde_json::json;
 
 use crate::harness::{Harness, Http, eventually};
@@ -22,7 +21,7 @@ fn policy(mode: &str, rule: &str) -> String {
 }
 
 async fn start() -> (Harness, Admin) {
-    let h = Harness::with(TestEnsemble::builder().members(1).tick(Duration::from_secs(2)), |_, _| {}).await;
+    let h = Harness::with(timeouts::ensemble(1), |_, _| {}).await;
     let client = h.client().await;
     for path in ["/services/orders", "/config/orders", "/config/application"] {
         client.create(path).parents().await.unwrap();
@@ -81,7 +80,7 @@ async fn over_grpc(client: &Client) -> Decisions {
     ]
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn each_policy_gives_the_same_decisions_over_grpc_and_http() {
     let (h, admin) = start().await;
     let token = admin.issue_token("web").await.unwrap();
@@ -113,7 +112,7 @@ async fn each_policy_gives_the_same_decisions_over_grpc_and_http() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_changed_acl_applies_to_a_cached_view() {
     let (h, _admin) = start().await;
     let owner = Client::builder(h.ensemble.endpoints()).auth("digest", "u:p").connect().await.unwrap();
@@ -126,7 +125,7 @@ async fn a_changed_acl_applies_to_a_cached_view() {
     http.header("authorization", "Basic dTpw").get(ORDERS).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_blocked_reader_is_rejected_when_it_loses_its_permission_or_token() {
     let (h, admin) = start().await;
     let token = admin.issue_token("web").await.unwrap();
@@ -158,7 +157,7 @@ async fn a_blocked_reader_is_rejected_when_it_loses_its_permission_or_token() {
     reissued.get(ORDERS).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_is_freed_although_its_holder_may_no_longer_delete_it() {
     let (harness, admin) = start().await;
     let http = harness.http(1).token(&admin.issue_token("web").await.unwrap());
@@ -180,7 +179,7 @@ async fn a_lock_is_freed_although_its_holder_may_no_longer_delete_it() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_holder_that_loses_its_permission_cannot_renew_and_keeps_its_last_deadline() {
     let (h, admin) = start().await;
     let web = admin.issue_token("web").await.unwrap();
@@ -211,7 +210,7 @@ async fn start_at_level_4() -> Harness {
     Harness::with(TestEnsemble::builder().members(1).feature_level(4), |_, _| {}).await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_release_that_may_not_delete_the_node_fails() {
     let h = start_at_level_4().await;
     let http = h.http(1);
@@ -225,7 +224,7 @@ async fn a_release_that_may_not_delete_the_node_fails() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
     let h = start_at_level_4().await;
     let http = h.http(1);
@@ -243,7 +242,7 @@ async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn release_after_a_loss_of_permission_fails_while_the_node_remains() {
     let h = start_at_level_4().await;
     let http = h.http(1);
@@ -260,7 +259,7 @@ async fn release_after_a_loss_of_permission_fails_while_the_node_remains() {
     assert_eq!(http.post("/api/v1/locks/release", json!({"id": "a"})).await.code(), "forbidden");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_survives_token_rotations_and_restarts_but_only_for_its_identity() {
     let (mut h, admin) = start().await;
     let http = h.http(1);
@@ -293,7 +292,7 @@ async fn a_lock_survives_token_rotations_and_restarts_but_only_for_its_identity(
     assert_eq!(retry(&third, "release", json!({"id": "a"})).await.ok(), json!({"held": true}));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_waiter_is_rejected_when_its_token_is_revoked() {
     let (h, admin) = start().await;
     let web = h.http(1).token(&admin.issue_token("web").await.unwrap());
@@ -310,7 +309,7 @@ async fn a_lock_waiter_is_rejected_when_its_token_is_revoked() {
     assert_eq!(reply.code(), "unauthenticated", "{}", reply.text);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn settings_are_partial_while_an_acl_hides_one() {
     let (h, _admin) = start().await;
     let http = h.http(1);
@@ -323,7 +322,7 @@ async fn settings_are_partial_while_an_acl_hides_one() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unknown_token_is_rejected_only_by_a_replica_that_is_current() {
     let mut h = Harness::with(TestEnsemble::builder().members(1).observers(1), |_, _| {}).await;
     let caller = h.http(2).token("unknown");
@@ -335,7 +334,7 @@ async fn unknown_token_is_rejected_only_by_a_replica_that_is_current() {
     h.http(2).get(ORDERS).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn locks_share_one_session_whatever_acls_change() {
     let h = Harness::start(1).await;
     let http = h.http(1);

@@ -91,7 +91,7 @@ async fn register(http: &Http, service: &str, port: u16, check: Value) {
     assert_eq!(http.post(REGISTER, definition(service, port, check)).await.ok()["status"], "STARTING");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_http_check_follows_the_status_and_damps_flapping() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -114,7 +114,7 @@ async fn an_http_check_follows_the_status_and_damps_flapping() {
     assert!(request.starts_with(&format!("GET /health?full=1 HTTP/1.1\r\nHost: {}\r\n", mock.address)), "{request}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_redirect_is_a_failure_and_is_not_followed() {
     let h = Harness::start(1).await;
     let other = Mock::start("200 OK", None).await;
@@ -126,7 +126,7 @@ async fn a_redirect_is_a_failure_and_is_not_followed() {
     assert!(other.requests().is_empty());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn tcp_and_tls_checks_pass_and_name_their_failures() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -154,7 +154,7 @@ async fn tcp_and_tls_checks_pass_and_name_their_failures() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_grpc_check_uses_the_standard_health_service() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -175,7 +175,7 @@ async fn a_grpc_check_uses_the_standard_health_service() {
     assert_eq!(cause(&status_becomes(&http, "orders", "DOWN").await), Some("NOT_SERVING"));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_sidecars_own_port_is_not_checked_by_address_or_by_name() {
     let h = Harness::start(1).await;
     let http = h.http(1);

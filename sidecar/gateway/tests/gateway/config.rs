@@ -10,7 +10,7 @@ fn edit(changes: Value) -> Value {
     json!({ "application": "orders", "changes": changes })
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn effective_settings_name_their_origin_and_follow_changes() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -43,7 +43,7 @@ async fn effective_settings_name_their_origin_and_follow_changes() {
     assert_eq!(changed.ok()["revision"], edited.ok()["revision"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_edit_that_readers_would_not_see_is_rejected() {
     let h = Harness::start(1).await;
     for body in [
@@ -55,7 +55,7 @@ async fn an_edit_that_readers_would_not_see_is_rejected() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_edit_applies_all_changes_or_none_and_can_be_repeated() {
     let h = Harness::start(1).await;
     let client = h.client().await;

@@ -28,7 +28,7 @@ fn change(key: &str, before: Option<&str>, after: Option<&str>, masked: bool) ->
     json!([{ "context": "/config/web", "key": key, "before": before, "after": after, "masked": masked }])
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_history_names_the_caller_and_follows_the_access_policy() {
     let h = start_with_policy().await;
     let (client, web) = team(&h, "web").await;
@@ -64,7 +64,7 @@ async fn the_history_names_the_caller_and_follows_the_access_policy() {
     assert_eq!(web.get("/api/v1/config/history?at=web&after=x").await.json["field"], "after");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_rollback_detects_conflicts_and_can_be_repeated() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -97,7 +97,7 @@ async fn a_rollback_detects_conflicts_and_can_be_repeated() {
     assert_eq!(roll_back(&http, "undo", &json!(u64::MAX), json!({})).await.status, 404);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn large_values_end_a_page_early() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -110,7 +110,7 @@ async fn large_values_end_a_page_early() {
     assert_eq!((page["entries"].as_array().unwrap().len(), page["next"].is_string()), (2, true));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn secrets_are_masked_by_default_only_in_the_history() {
     let h = Harness::start(1).await;
     let client = h.client().await;

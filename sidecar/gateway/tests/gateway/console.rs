@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Harness, eventually};
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn every_file_that_the_console_refers_to_is_served_under_its_policy() {
     let h = Harness::start(1).await;
     // The page must load with a revoked token too, so that the visitor can enter another.
@@ -22,7 +22,7 @@ async fn every_file_that_the_console_refers_to_is_served_under_its_policy() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_node_is_returned_with_limited_data_and_only_as_its_acl_allows() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -42,7 +42,7 @@ async fn a_node_is_returned_with_limited_data_and_only_as_its_acl_allows() {
     assert_eq!(http.get("/api/v1/nodes?at=relative").await.status, 400);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn children_are_filtered_and_paged() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -58,7 +58,7 @@ async fn children_are_filtered_and_paged() {
     assert_eq!((&second["children"][0]["name"], &second["next"]), (&json!("a3"), &Value::Null));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn search_finds_each_kind_and_puts_exact_matches_first() {
     let h = Harness::start(1).await;
     let client = h.client().await;

@@ -17,7 +17,7 @@ async fn put(http: &Http, route: &str, body: Value) -> Reply {
     http.send(Method::PUT, &format!("/v1/agent/{route}"), body).await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn indexes_grow_with_each_change_by_any_client() {
     let harness = Harness::start(1).await;
     let http = harness.http(1);
@@ -49,7 +49,7 @@ async fn indexes_grow_with_each_change_by_any_client() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_index_of_a_deleted_service_grows_across_a_restart() {
     let mut harness = Harness::start(1).await;
     let client = harness.client().await;
@@ -68,7 +68,7 @@ async fn the_index_of_a_deleted_service_grows_across_a_restart() {
     );
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn consistent_reads_include_every_acknowledged_write_and_need_a_quorum() {
     let mut harness = Harness::start(3).await;
@@ -92,7 +92,7 @@ async fn consistent_reads_include_every_acknowledged_write_and_need_a_quorum() {
     reader.get("/v1/health/service/web").await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_same_id_can_be_registered_at_two_sidecars() {
     let harness = Harness::start(3).await;
     for member in [1, 2] {
@@ -109,7 +109,7 @@ async fn the_same_id_can_be_registered_at_two_sidecars() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_agent_lists_instances_of_different_services_that_share_an_id() {
     let harness = Harness::start(1).await;
     let http = harness.http(1);
@@ -123,7 +123,7 @@ async fn the_agent_lists_instances_of_different_services_that_share_an_id() {
     assert_eq!([&listed["a"]["Service"], &listed["stock/a"]["Service"]], ["orders", "stock"], "{listed}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_instance_without_an_address_is_critical() {
     let harness = Harness::start(1).await;
     let instance = r#"{"port":1,"uriSpec":{"parts":[{"value":"http://web","variable":false}]}}"#;
@@ -133,7 +133,7 @@ async fn an_instance_without_an_address_is_critical() {
     assert_eq!(harness.http(1).get("/v1/health/service/web?passing").await.ok(), json!([]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unsupported_routes_and_fields_are_named_in_the_error() {
     let harness = Harness::start(1).await;
     let http = harness.http(1);

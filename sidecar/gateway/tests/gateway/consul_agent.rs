@@ -38,7 +38,7 @@ fn service(name: &str, check: Value) -> Value {
     json!({ "Name": name, "Address": "127.0.0.1", "Port": 8080, "Check": check })
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registering_again_keeps_checks_and_their_states() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -76,7 +76,7 @@ async fn registering_again_keeps_checks_and_their_states() {
     assert_eq!(put(&http, "check/register", with(seal, "ServiceID", json!(""))).await.status, 400);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn changes_of_a_registration_are_not_paced() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -92,7 +92,7 @@ async fn changes_of_a_registration_are_not_paced() {
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_http_check_sends_its_request_and_follows_only_allowed_redirects() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -116,7 +116,7 @@ async fn an_http_check_sends_its_request_and_follows_only_allowed_redirects() {
     assert!(reason.contains("target not allowed"), "{reason}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_unknown_ttl_check_has_the_error_on_which_clients_register_again() {
     let h = Harness::start(1).await;
 
@@ -130,7 +130,7 @@ async fn an_unknown_ttl_check_has_the_error_on_which_clients_register_again() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn zero_durations_and_the_default_kind_count_as_unset() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -144,7 +144,7 @@ async fn zero_durations_and_the_default_kind_count_as_unset() {
     assert_eq!(put(&http, REGISTER, service("web", ttl("1s"))).await.status, 400);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_http_check_accepts_unescaped_urls_and_irregular_headers() {
     let h = Harness::start(1).await;
     let headers = format!("X Y: b\r\nZ : c\r\nFolded: a\r\n b{}", "\r\nMany: 1".repeat(150));
@@ -160,7 +160,7 @@ async fn an_http_check_accepts_unescaped_urls_and_irregular_headers() {
     assert!(last.requests()[0].starts_with("GET /ok%20%C3%A9 "), "{:?}", last.requests());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn fields_that_an_instance_lacks_are_returned_as_sent() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -179,7 +179,7 @@ async fn fields_that_an_instance_lacks_are_returned_as_sent() {
     disappears(&http, "db").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn two_teams_can_use_the_same_id() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -209,7 +209,7 @@ async fn two_teams_can_use_the_same_id() {
     assert!(denied.status == 403 && denied.text.contains("from 127.0.0.1"), "{denied:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn services_dir_reads_the_json_files_of_a_consul_agent() {
     let directory = tempfile::tempdir().unwrap();
     let mock = Mock::start("200 OK", None).await;
@@ -238,7 +238,7 @@ async fn services_dir_reads_the_json_files_of_a_consul_agent() {
     assert_eq!(http.get("/v1/agent/services").await.ok().as_object().unwrap().len(), 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn json_files_are_combined_and_an_error_affects_only_its_service() {
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, json: Value| fs::write(directory.path().join(name), json.to_string()).unwrap();

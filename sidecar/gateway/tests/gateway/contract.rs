@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use crate::harness::Harness;
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_document_has_no_construct_that_breaks_generators() {
     let h = Harness::start(1).await;
     let document = h.http(1).get("/api/v1/openapi.json").await.ok();
@@ -32,13 +32,13 @@ async fn the_document_has_no_construct_that_breaks_generators() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: needs Schemathesis"]
 async fn responses_conform_to_the_openapi_document() {
     run_schemathesis(&["--phases=examples,fuzzing", "--max-examples=10"]).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "slow: takes about a minute"]
 async fn responses_to_many_requests_conform_to_the_openapi_document() {
     run_schemathesis(&["--phases=examples,coverage,fuzzing", "--max-examples=50"]).await;

@@ -13,7 +13,8 @@ use quorate_recipes::{
     Instance, Registration, Registry,
     discovery::{InstanceBuilder, Status},
 };
-use quorate_sidecar::{Address, testing::TestEnsemble};
+use quorate_sidecar::Address;
+use quorate_testkit::timeouts;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -27,7 +28,8 @@ use crate::{
 };
 
 async fn start(members: u8) -> (Harness, Dns) {
-    let builder = TestEnsemble::builder().members(members);
+    // A test waits until a member notices that it has no quorum.
+    let builder = timeouts::ensemble(members).election_timeout(Duration::from_millis(600));
     let harness = Harness::with(builder, |_, settings| settings.dns.addr = Some(Address::loopback(0))).await;
     let dns = Dns(harness.address(1, "dns"));
     (harness, dns)
@@ -97,7 +99,7 @@ async fn exchange(stream: &mut TcpStream, packet: &[u8]) -> std::io::Result<Vec<
     Ok(response)
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn records_follow_the_healthy_instances() {
     let (harness, dns) = start(1).await;
     let client = harness.client().await;
@@ -134,7 +136,7 @@ async fn records_follow_the_healthy_instances() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn all_forms_of_a_name_list_each_endpoint_once() {
     let (harness, dns) = start(1).await;
     let client = harness.client().await;
@@ -156,7 +158,7 @@ async fn all_forms_of_a_name_list_each_endpoint_once() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn the_zone_has_a_name_server_with_an_address() {
     let (_harness, dns) = start(1).await;
 
@@ -167,7 +169,7 @@ async fn the_zone_has_a_name_server_with_an_address() {
     dns.becomes("ns", RecordType::A, &["127.0.0.1"]).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn the_server_answers_only_queries_for_its_zone() {
     let (_harness, dns) = start(1).await;
     let changed = |change: fn(&mut Message)| {
@@ -192,7 +194,7 @@ async fn the_server_answers_only_queries_for_its_zone() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 #[ignore = "second tier: long"]
 async fn a_thousand_instances_are_truncated_over_udp_and_complete_over_tcp() {
     let (harness, dns) = start(1).await;
@@ -221,9 +223,9 @@ async fn a_thousand_instances_are_truncated_over_udp_and_complete_over_tcp() {
     assert!(!response.truncation && response.answers.len() == 8 && response.additionals.len() < 8, "{response}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn the_consul_domain_returns_a_sample_with_addresses_instead_of_truncating() {
-    let harness = Harness::with(TestEnsemble::builder().members(1), |_, settings| {
+    let harness = Harness::with(timeouts::ensemble(1), |_, settings| {
         settings.dns.addr = Some(Address::loopback(0));
         settings.dns.domain = "consul".parse().unwrap();
     })
@@ -249,7 +251,7 @@ async fn the_consul_domain_returns_a_sample_with_addresses_instead_of_truncating
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn answers_continue_without_a_quorum_and_fail_without_a_replica() {
     let (mut harness, dns) = start(3).await;
     let client = harness.client().await;
@@ -276,7 +278,7 @@ async fn answers_continue_without_a_quorum_and_fail_without_a_replica() {
 }
 
 /// Over TCP, a panic would close the connection without a response.
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 #[ignore = "second tier: long"]
 async fn damaged_queries_get_a_valid_response() {
     let (harness, dns) = start(1).await;
@@ -309,14 +311,14 @@ async fn damaged_queries_get_a_valid_response() {
     dns.becomes("a.service", RecordType::A, &["10.0.0.1"]).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn queries_and_service_files_use_the_gateway_token_while_it_is_valid() {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
     let token_file = directory.path().join("token");
     fs::write(&token_file, "unknown").unwrap();
     write_file(dir, "web.toml", "web", "port = 1\nchecks = []");
-    let harness = Harness::with(TestEnsemble::builder().members(1), |_, settings| {
+    let harness = Harness::with(timeouts::ensemble(1), |_, settings| {
         settings.dns.addr = Some(Address::loopback(0));
         settings.registrar.services_dir = Some(dir.into());
         settings.token_file = Some(token_file.clone());
@@ -342,7 +344,7 @@ async fn queries_and_service_files_use_the_gateway_token_while_it_is_valid() {
     eventually("queries to fail", fails).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn unreadable_service_is_servfail_rather_than_nxdomain() {
     let (harness, dns) = start(1).await;
     let client = harness.client().await;

@@ -5,12 +5,13 @@ use std::time::Duration;
 use quorate::{CreateMode, EphemeralFilter};
 use quorate_recipes::{CancellationToken, Config, Election, Job, Mutex};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use serde_json::{Value, json};
 
 use crate::harness::{Harness, Http, eventually};
 
 async fn start() -> Harness {
-    Harness::with(TestEnsemble::builder().members(1).tick(Duration::from_secs(2)), |_, _| {}).await
+    Harness::with(timeouts::ensemble(1), |_, _| {}).await
 }
 
 async fn get(http: &Http, route: &str) -> Value {
@@ -28,7 +29,7 @@ async fn follow(http: &Http, route: &str, is_expected: impl Fn(&Value) -> bool) 
     .await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_blocking_read_of_an_election_follows_its_leader() {
     let h = start().await;
     let http = h.http(1);
@@ -51,7 +52,7 @@ async fn a_blocking_read_of_an_election_follows_its_leader() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn lists_are_filtered_and_paged_and_follow_an_expired_session() {
     let h = start().await;
     let http = h.http(1);
@@ -84,7 +85,7 @@ async fn lists_are_filtered_and_paged_and_follow_an_expired_session() {
     assert_eq!(http.post("/api/v1/sessions/expire", json!({ "id": id })).await.code(), "not_found");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_overview_reports_rejected_settings_and_failing_jobs() {
     let h = start().await;
     let http = h.http(1);
@@ -121,7 +122,7 @@ async fn the_overview_reports_rejected_settings_and_failing_jobs() {
     assert_eq!(contexts[3]["settings"], json!([{ "key": "limit", "value": "1", "overridden": true }]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn the_overview_groups_task_reports_and_follows_their_removal() {
     let h = start().await;
@@ -169,7 +170,7 @@ async fn task_problems(http: &Http) -> Vec<Value> {
     problems.filter(|problem| problem["area"] == "tasks").map(|problem| problem["what"].clone()).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_withdrawn_permission_hides_cached_reports() {
     let h = start().await;
     let http = h.http(1);
@@ -206,9 +207,9 @@ async fn a_withdrawn_permission_hides_cached_reports() {
     assert_eq!(http.post("/api/v1/sessions/expire", json!({ "id": id })).await.code(), "forbidden");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_overview_reports_a_lost_quorum_with_the_last_known_locks() {
-    let mut h = Harness::with(TestEnsemble::builder().members(3).tick(Duration::from_secs(2)), |_, _| {}).await;
+    let mut h = Harness::with(TestEnsemble::builder().members(3).tick(timeouts::TICK), |_, _| {}).await;
     let http = h.http(1);
     let client = h.client().await;
     let _guard = Mutex::new(&client, "/locks/a").unwrap().lock().await.unwrap();
@@ -227,7 +228,7 @@ async fn the_overview_reports_a_lost_quorum_with_the_last_known_locks() {
     assert_eq!(http.post("/api/v1/sessions/expire", json!({ "id": "0x1" })).await.code(), "unavailable");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_long_list_of_ephemeral_nodes_has_each_node_once() {
     let h = start().await;
     let client = h.client().await;
@@ -254,7 +255,7 @@ async fn a_long_list_of_ephemeral_nodes_has_each_node_once() {
     assert_eq!(client.admin().ephemerals(EphemeralFilter::default().sequential()).await.unwrap(), []);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn usage_routes_rank_sessions_and_subtrees() {
     let h = start().await;
     let http = h.http(1);

@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::harness::{Harness, eventually};
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_input_names_its_field_and_changes_nothing() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -61,7 +61,7 @@ async fn invalid_input_names_its_field_and_changes_nothing() {
     assert!(h.client().await.exists("/config").await.unwrap().is_none());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn cross_site_browser_requests_are_rejected() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -84,7 +84,7 @@ async fn cross_site_browser_requests_are_rejected() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn every_operation_of_the_openapi_document_has_a_route() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -100,7 +100,7 @@ async fn every_operation_of_the_openapi_document_has_a_route() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_client_that_sends_an_oversized_body_to_the_end_receives_the_error() {
     let h = Harness::start(1).await;
     let body = vec![b' '; 16 << 20];
@@ -119,7 +119,7 @@ async fn a_client_that_sends_an_oversized_body_to_the_end_receives_the_error() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_connection_beyond_the_limit_is_closed_until_another_one_closes() {
     let builder = TestEnsemble::builder().members(1).settings(|config| config.connections_per_address = 1);
     let h = Harness::with(builder, |_, _| {}).await;
@@ -135,7 +135,7 @@ async fn a_connection_beyond_the_limit_is_closed_until_another_one_closes() {
     eventually("a free connection slot", async || http.try_send(Method::GET, path, "").await.ok()).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "slow: opens a thousand sessions"]
 async fn sessions_that_hold_locks_are_not_closed_for_new_ones() {
     let h = Harness::with(TestEnsemble::builder().members(1).tick(Duration::from_secs(30)), |_, _| {}).await;
@@ -154,7 +154,7 @@ async fn sessions_that_hold_locks_are_not_closed_for_new_ones() {
     eventually("an idle session to be closed", async || (acquire(1_024).await.status == 200).then_some(())).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "slow: opens thousands of sessions and views"]
 async fn idle_sessions_and_views_make_space_for_new_ones() {
     let h = Harness::start(1).await;
@@ -173,7 +173,7 @@ async fn idle_sessions_and_views_make_space_for_new_ones() {
     eventually("the oldest sessions to be closed", async || (watches().await == 1_024).then_some(())).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn announced_length_is_enough_to_reject_a_body() {
     let h = Harness::start(1).await;
     let mut socket = TcpStream::connect(h.address(1, "http")).await.unwrap();

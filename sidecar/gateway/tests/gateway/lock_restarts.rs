@@ -54,7 +54,7 @@ fn files(harness: &Harness, sidecar: u8) -> Vec<PathBuf> {
     fs::read_dir(directory(harness, sidecar)).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn holders_keep_their_tokens_through_restarts_of_members_and_observers() {
     let builder = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(2));
@@ -88,7 +88,7 @@ async fn holders_keep_their_tokens_through_restarts_of_members_and_observers() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiters_keep_their_positions_and_can_leave() {
     let (mut harness, client) = start_with_observers().await;
     let http = harness.http(2);
@@ -120,7 +120,7 @@ async fn waiters_keep_their_positions_and_can_leave() {
     assert_eq!(last.await.unwrap(), tokens[3]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn released_expired_and_evicted_locks_do_not_come_back() {
     let (mut harness, client) = start_with_observers().await;
     let http = harness.http(2);
@@ -150,7 +150,7 @@ async fn released_expired_and_evicted_locks_do_not_come_back() {
     assert_eq!(renew_until_lost(&http, "live").await, "evicted");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lost_session_is_not_resumed_although_the_ensemble_still_has_it() {
     let (mut harness, _client) = start_with_observers().await;
     let http = harness.http(2);
@@ -166,7 +166,7 @@ async fn a_lost_session_is_not_resumed_although_the_ensemble_still_has_it() {
     assert_eq!(renew(&http, "a").await.code(), "lock_lost");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_dead_holder_keeps_its_deadline_and_expires_one_ttl_after_a_restart() {
     let (mut harness, client) = start_with_observers().await;
     let http = harness.http(2);
@@ -187,7 +187,7 @@ async fn a_dead_holder_keeps_its_deadline_and_expires_one_ttl_after_a_restart() 
     assert_eq!(renew(&http, "dead").await.code(), "lock_lost");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_that_its_caller_may_not_read_at_a_restart_passes_on_after_its_deadline() {
     let (mut harness, client) = start_with_observers().await;
     client.admin().finish_upgrade().await.unwrap();
@@ -210,7 +210,7 @@ async fn a_lock_that_its_caller_may_not_read_at_a_restart_passes_on_after_its_de
     assert!(Instant::now() > deadline(sent, &lease));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_release_of_a_waiter_succeeds_only_once_its_node_is_deleted() {
     let (mut harness, client) = start_with_observers().await;
     let http = harness.http(2);
@@ -231,7 +231,7 @@ async fn the_release_of_a_waiter_succeeds_only_once_its_node_is_deleted() {
     assert_eq!(waiter.await.unwrap().code(), "lock_lost");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn a_late_restart_or_a_damaged_or_missing_file_loses_the_lock_only_after_its_deadline() {
     for fault in ["late", "damaged", "missing"] {
@@ -262,7 +262,7 @@ async fn a_late_restart_or_a_damaged_or_missing_file_loses_the_lock_only_after_i
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_copy_of_the_directory_does_not_take_the_locks_of_a_running_sidecar() {
     let (mut harness, _client) = start_with_observers().await;
     let http = harness.http(2);
@@ -283,7 +283,7 @@ async fn a_copy_of_the_directory_does_not_take_the_locks_of_a_running_sidecar() 
     assert_eq!(post(&http, "release", json!({"id": "a"})).await.ok(), json!({"held": true}));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_expiry_record_of_version_0_4_is_cleared_before_a_renewal() {
     let (mut harness, _client) = start_with_observers().await;
     let http = harness.http(2);
@@ -302,7 +302,7 @@ async fn the_expiry_record_of_version_0_4_is_cleared_before_a_renewal() {
 }
 
 #[cfg(unix)]
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_session_is_stored_once_and_privately() {
     use std::os::unix::fs::MetadataExt as _;
 
@@ -322,7 +322,7 @@ async fn a_session_is_stored_once_and_privately() {
     assert!(matches!(versions[..], [(0o600, ..)]), "{versions:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn locks_are_granted_if_their_session_cannot_be_stored() {
     let harness = start(1).await;
     fs::write(directory(&harness, 1), "not a directory").unwrap();
@@ -330,7 +330,7 @@ async fn locks_are_granted_if_their_session_cannot_be_stored() {
     acquire(&harness.http(1), "a", 0).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_shutdown_wakes_renewals_and_refuses_new_locks_only_if_no_restart_is_expected() {
     for stops_for_good in [false, true] {
         let leave_within = Duration::from_secs(60);

@@ -59,7 +59,7 @@ pub(crate) async fn renew_until_lost(http: &Http, id: &str) -> Value {
     .await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn every_lease_has_the_granted_ttl() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -70,7 +70,7 @@ async fn every_lease_has_the_granted_ttl() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_lock_with_missing_ancestors_takes_two_writes() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -84,7 +84,7 @@ async fn a_lock_with_missing_ancestors_takes_two_writes() {
     assert_eq!(harness.ensemble.status(1).unwrap().zxid - before, 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_emoji_in_a_name_is_reported_as_an_invalid_path() {
     let harness = start(1).await;
 
@@ -94,7 +94,7 @@ async fn an_emoji_in_a_name_is_reported_as_an_invalid_path() {
     assert!(reply.text.contains("U+1F600"), "{}", reply.text);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn whole_numbers_may_have_a_fraction_or_an_exponent() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -111,7 +111,7 @@ async fn whole_numbers_may_have_a_fraction_or_an_exponent() {
     http.send(Method::PUT, "/v1/agent/service/register", service).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn http_and_rust_share_one_queue_and_one_sequence_of_tokens() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -138,7 +138,7 @@ async fn http_and_rust_share_one_queue_and_one_sequence_of_tokens() {
     assert!(first["token"].as_u64().unwrap() < second && second < third);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acquire_and_release_are_idempotent() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -170,7 +170,7 @@ async fn acquire_and_release_are_idempotent() {
     assert_eq!(queue_has(&client, 1).await, [Some("b".into())]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_holder_that_stops_renewing_and_a_waiter_that_disconnects_expire() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -192,7 +192,7 @@ async fn a_holder_that_stops_renewing_and_a_waiter_that_disconnects_expire() {
     assert_eq!(renew_until_lost(&http, "holder").await, "expired");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_disconnected_waiter_gets_no_new_ttl_with_the_grant() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -223,7 +223,7 @@ async fn a_disconnected_waiter_gets_no_new_ttl_with_the_grant() {
     let _next = mutex.lock().await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_waiting_renewal_returns_before_the_callers_deadline() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -237,7 +237,7 @@ async fn a_waiting_renewal_returns_before_the_callers_deadline() {
     assert!(Instant::now() < deadline);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn followers_read_the_description_of_the_leader() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -262,7 +262,7 @@ async fn followers_read_the_description_of_the_leader() {
     assert_eq!(client.children("/election").await.unwrap().names.len(), 1, "Curator counts every child");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_waiting_renewal_reports_an_eviction() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -277,7 +277,7 @@ async fn a_waiting_renewal_reports_an_eviction() {
     assert_eq!(post(&http, "release", json!({"id": "a"})).await.ok(), json!({"held": false}));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_election_is_shared_with_rust_candidates() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -293,7 +293,7 @@ async fn an_election_is_shared_with_rust_candidates() {
     assert_eq!(post(&http, "acquire", request("b")).await.code(), "lock_busy");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn shutdown_or_partition_frees_the_lock_only_after_its_lease_expires() {
     for is_shutdown in [true, false] {
@@ -335,7 +335,7 @@ async fn shutdown_or_partition_frees_the_lock_only_after_its_lease_expires() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_requests_name_the_field_and_change_nothing() {
     let harness = start(1).await;
     let http = harness.http(1);
@@ -359,7 +359,7 @@ async fn invalid_requests_name_the_field_and_change_nothing() {
     assert_eq!(renew_until_lost(&http, "a").await, "unknown");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn at_the_limit_of_holders_and_waiters_only_new_ones_are_rejected() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
     let harness = Harness::with(builder, |_, settings| settings.holds_max = Some(2)).await;

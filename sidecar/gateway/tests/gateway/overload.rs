@@ -1,11 +1,10 @@
 //! The limits that follow from the memory limit, and the report of who causes load.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use hyper::Method;
 use quorate::Client;
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use serde_json::json;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
@@ -18,7 +17,7 @@ const WAITING_REQUESTS: usize = 82;
 const WAITING_RENEWALS: usize = 89;
 
 async fn start() -> Harness {
-    let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(3)).memory_limit(32 << 20);
+    let builder = timeouts::ensemble(1).memory_limit(32 << 20);
     Harness::with(builder, |_, _| {}).await
 }
 
@@ -29,7 +28,7 @@ fn assert_limit(reply: &Reply, cause: &str) {
     assert_eq!(reply.headers["connection"], "close");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn waiting_requests_and_idle_connections_leave_space_for_renewals() {
     let h = start().await;
     let http = h.http(1);
@@ -65,7 +64,7 @@ async fn waiting_requests_and_idle_connections_leave_space_for_renewals() {
     eventually("a query to be admitted", async || (http.get(&short).await.status == 200).then_some(())).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn locks_are_refused_once_their_renewals_need_all_connections() {
     let h = start().await;
@@ -100,7 +99,7 @@ async fn locks_are_refused_once_their_renewals_need_all_connections() {
     acquire(CONNECTIONS + 1).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn oversized_view_is_rejected_until_its_data_is_deleted() {
     let h = start().await;
     let client = h.client().await;
@@ -121,7 +120,7 @@ async fn oversized_view_is_rejected_until_its_data_is_deleted() {
     eventually("the open view to be dropped", is_rejected).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn area_that_fails_to_load_is_a_problem_in_the_overview() {
     let h = start().await;
     h.client().await.set("/services/a/x", "x".repeat(700_000)).or_create().await.unwrap();
@@ -133,7 +132,7 @@ async fn area_that_fails_to_load_is_a_problem_in_the_overview() {
     assert_eq!(overview["unchecked"][0]["area"], "services");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn response_that_escaping_makes_too_large_can_be_read_in_pages() {
     let h = start().await;
     let client = h.client().await;
@@ -147,7 +146,7 @@ async fn response_that_escaping_makes_too_large_can_be_read_in_pages() {
     assert_eq!(http.get("/api/v1/config?at=a&limit=1").await.ok()["next"], "x");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unfinished_upload_blocks_large_responses_but_not_locks() {
     let h = start().await;
     let client = h.client().await;
@@ -166,7 +165,7 @@ async fn unfinished_upload_blocks_large_responses_but_not_locks() {
     eventually("the memory to be released", async || read(200).await).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn full_tree_rejects_edits_with_429_and_still_grants_locks() {
     let h = start().await;
     let client = h.client().await;
@@ -183,11 +182,11 @@ async fn full_tree_rejects_edits_with_429_and_still_grants_locks() {
     http.post("/api/v1/locks/acquire", json!({ "id": "a", "path": "/lock" })).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn load_covers_all_servers_and_names_those_that_do_not_respond() {
     // Four observers do not fit on three members, so at least one is behind a relay.
-    let builder = TestEnsemble::builder().members(3).observers(4).feed_max(1).tick(Duration::from_secs(3));
+    let builder = TestEnsemble::builder().members(3).observers(4).feed_max(1).tick(timeouts::TICK);
     let mut h = Harness::with(builder, |_, _| {}).await;
     let mut clients = Vec::new();
     for server in 1..=7 {

@@ -8,7 +8,8 @@ use hickory_proto::{
 };
 use quorate::Client;
 use quorate_recipes::{Instance, Registration, Registry};
-use quorate_sidecar::{Address, testing::TestEnsemble};
+use quorate_sidecar::Address;
+use quorate_testkit::timeouts;
 use serde_json::json;
 use tokio::{net::UdpSocket, time::Instant};
 
@@ -25,9 +26,14 @@ const ROUTES: [&str; 6] = [
     "/v1/health/state/any",
 ];
 
-/// Starts one member and one observer, whose wait for old leases lasts 45 s unless a test skips it.
+/// Starts one member and one observer, whose wait for old leases lasts longer than a test, unless the test skips it.
 async fn start() -> Harness {
-    let builder = TestEnsemble::builder().members(1).observers(1).tick(Duration::from_secs(2));
+    Harness::with(timeouts::ensemble(1).observers(1), |_, _| {}).await
+}
+
+/// Like [`start`], with DNS.
+async fn start_with_dns() -> Harness {
+    let builder = timeouts::ensemble(1).observers(1).election_timeout(timeouts::ELECTION);
     Harness::with(builder, |_, settings| settings.dns.addr = Some(Address::loopback(0))).await
 }
 
@@ -62,9 +68,9 @@ async fn assert_served(harness: &Harness) {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn restarted_member_and_observer_serve_instances_that_have_not_registered_again() {
-    let mut harness = start().await;
+    let mut harness = start_with_dns().await;
     let provider = harness.client().await;
     let _registration = register(&provider).await;
     harness.ensemble.agreed().await.unwrap();
@@ -76,7 +82,7 @@ async fn restarted_member_and_observer_serve_instances_that_have_not_registered_
     assert_served(&harness).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn observer_never_lists_no_instances_while_it_replaces_its_replica() {
     let mut harness = start().await;
@@ -98,9 +104,9 @@ async fn observer_never_lists_no_instances_while_it_replaces_its_replica() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs UDP")]
 async fn service_without_instances_is_unavailable_rather_than_empty_during_the_lease_wait() {
-    let mut harness = start().await;
+    let mut harness = start_with_dns().await;
 
     recover(&mut harness).await;
 
@@ -115,7 +121,7 @@ async fn service_without_instances_is_unavailable_rather_than_empty_during_the_l
     assert_eq!(harness.http(1).get(ROUTES[1]).await.ok()["instances"], json!([]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instances_of_http_callers_register_again_during_the_lease_wait() {
     let mut harness = start().await;
     for (sidecar, id) in [(1, "at-1"), (2, "at-2")] {
@@ -133,7 +139,7 @@ async fn instances_of_http_callers_register_again_during_the_lease_wait() {
     assert!(client.session().unwrap().is_in_lease_wait());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn locks_of_the_previous_ensemble_are_not_recovered() {
     let mut harness = start().await;
     harness.http(1).post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a"})).await.ok();
@@ -143,7 +149,7 @@ async fn locks_of_the_previous_ensemble_are_not_recovered() {
     assert_eq!(retry(&harness.http(1), "renew", json!({"id": "a"})).await.code(), "lock_lost");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn acquire_honors_its_timeout_during_the_lease_wait_and_reports_the_cause() {
     let mut harness = start().await;
     recover(&mut harness).await;

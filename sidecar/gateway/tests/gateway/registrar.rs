@@ -53,7 +53,7 @@ pub(crate) fn builder(members: u8) -> quorate_sidecar::testing::TestEnsembleBuil
     TestEnsemble::builder().members(members).tick(Duration::from_secs(2))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_instance_is_registered_updated_and_deregistered() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -83,7 +83,7 @@ async fn an_instance_is_registered_updated_and_deregistered() {
     disappears(&http, "orders").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn invalid_definitions_name_the_field_and_register_nothing() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -117,7 +117,7 @@ async fn invalid_definitions_name_the_field_and_register_nothing() {
     assert_eq!(h.client().await.exists("/services").linearizable().await.unwrap(), None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn clamped_durations_are_reported() {
     let h = Harness::start(1).await;
     let checks = json!([{ "ttl_ms": 5e3, "remove_after_ms": 0 }, { "ttl_ms": 1e9, "remove_after_ms": 1 }]);
@@ -127,7 +127,7 @@ async fn clamped_durations_are_reported() {
     assert_eq!(instance["clamped"], json!({ "checks[1].ttl_ms": 86_400_000, "checks[1].remove_after_ms": 1_000 }));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_ttl_check_is_renewed_without_writes_and_then_expires() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -150,7 +150,7 @@ async fn a_ttl_check_is_renewed_without_writes_and_then_expires() {
     disappears(&http, "orders").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_the_owning_sidecar_changes_an_instance_but_any_sets_its_status() {
     let h = Harness::with(builder(1).observers(1), |_, _| {}).await;
     let owner = h.http(1);
@@ -171,7 +171,7 @@ async fn only_the_owning_sidecar_changes_an_instance_but_any_sets_its_status() {
     status_becomes(&owner, "orders", "UP").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registration_obeys_the_access_policy_and_token_revocation_deregisters() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -204,7 +204,7 @@ async fn registration_obeys_the_access_policy_and_token_revocation_deregisters()
     disappears(&h.http(1), "orders").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_restart_replaces_the_node_without_a_gap() {
     let mut h = Harness::with(builder(1).observers(1), |_, _| {}).await;
     let sidecar = h.ensemble.observers().next().unwrap();
@@ -236,7 +236,7 @@ async fn a_restart_replaces_the_node_without_a_gap() {
     status_becomes(&h.http(1), "orders", "DOWN").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_instance_returns_after_its_session_expires() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -248,7 +248,7 @@ async fn an_instance_returns_after_its_session_expires() {
     eventually("a new node", async || node(&client).await.filter(|now| now.ephemeral_owner != session)).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn deregister_on_stop_removes_instances_until_the_restart() {
     let mut h =
         Harness::with(builder(1).observers(1), |_, settings| settings.registrar.deregister_on_stop = true).await;
@@ -265,7 +265,7 @@ async fn deregister_on_stop_removes_instances_until_the_restart() {
     status_becomes(&h.http(1), "ttl", "STARTING").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "slow: registers a thousand instances"]
 async fn registrations_beyond_the_limit_are_rejected_only_for_the_identity_that_used_it() {
     let h = Harness::start(1).await;
@@ -301,7 +301,7 @@ pub(crate) fn write_file(directory: &Path, name: &str, service: &str, rest: &str
     fs::rename(directory.join(".new"), directory.join(name)).unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn service_files_are_reloaded_and_a_broken_file_keeps_its_last_definition() {
     let directory = tempfile::tempdir().unwrap();
     let mock = Mock::start("200 OK", None).await;
@@ -349,7 +349,7 @@ async fn service_files_are_reloaded_and_a_broken_file_keeps_its_last_definition(
     assert_eq!(status_becomes(&http, "orders", "UP").await["port"], port);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_registration_without_read_permission_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();

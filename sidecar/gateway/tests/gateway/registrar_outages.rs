@@ -24,7 +24,7 @@ fn service(name: &str) -> Value {
     json!({ "Name": name, "Address": "127.0.0.1" })
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_outage_longer_than_the_session_timeout_leaves_no_gap() {
     let (mut h, client) = start_with_short_sessions().await;
     h.http(OBSERVER).post(REGISTER, orders(json!([]))).await.ok();
@@ -42,7 +42,7 @@ async fn an_outage_longer_than_the_session_timeout_leaves_no_gap() {
     assert!(sessions.contains(&format!("{:x}", before.ephemeral_owner.unwrap().0)), "{sessions}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn consul_requests_without_a_quorum_take_effect_when_it_returns() {
     let (mut h, _) = start_with_short_sessions().await;
@@ -69,7 +69,7 @@ async fn consul_requests_without_a_quorum_take_effect_when_it_returns() {
     disappears(&h.http(1), "old").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn under_a_policy_only_the_owner_can_deregister_without_a_quorum() {
     let (mut h, client) = start().await;
     let admin = client.admin();

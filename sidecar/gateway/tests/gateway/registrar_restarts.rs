@@ -8,6 +8,7 @@ use std::{
 
 use quorate::Client;
 use quorate_recipes::discovery::Discovery;
+use quorate_testkit::timeouts;
 use serde_json::{Value, json};
 use tokio::{
     net::TcpSocket,
@@ -68,7 +69,7 @@ fn probed(mock: &Mock, path: &str) -> Value {
     orders(json!([{ "http": path, "port": mock.address.port(), "interval_ms": 1000 }]))
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registering_again_after_the_loss_of_the_directory_leaves_no_gap() {
     let (mut h, client) = start().await;
     let mock = Mock::start("200 OK", None).await;
@@ -86,9 +87,9 @@ async fn registering_again_after_the_loss_of_the_directory_leaves_no_gap() {
     assert_ne!(node(&client).await.unwrap().ephemeral_owner, before.ephemeral_owner);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "races the response against a write to the disk")]
 async fn a_reported_status_is_stored_before_the_response() {
-    let (h, _client) = start().await;
+    let h = Harness::with(timeouts::ensemble(1).observers(1).election_timeout(timeouts::ELECTION), |_, _| {}).await;
     let http = h.http(OBSERVER);
     let web = json!({ "Name": "web", "Address": "127.0.0.1", "Check": { "TTL": "10m" } });
     put(&http, "service/register", web).await.ok();
@@ -101,7 +102,7 @@ async fn a_reported_status_is_stored_before_the_response() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registering_again_after_the_loss_of_the_directory_keeps_a_warning() {
     let (mut h, _) = start().await;
     let web = json!({ "Name": "web", "Address": "127.0.0.1", "Check": { "TTL": "10m" } });
@@ -117,7 +118,7 @@ async fn registering_again_after_the_loss_of_the_directory_keeps_a_warning() {
     assert_eq!(check_states(&h.http(OBSERVER)).await, "service:web=warning");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn maintenance_mode_survives_a_restart_without_the_grant_for_overrides() {
     let (mut h, client) = start().await;
     let admin = client.admin();
@@ -149,7 +150,7 @@ async fn maintenance_mode_survives_a_restart_without_the_grant_for_overrides() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_edited_check_keeps_the_instance_up_until_it_fails() {
     let h = Harness::start(1).await;
     let mock = Mock::start("200 OK", None).await;
@@ -164,7 +165,7 @@ async fn an_edited_check_keeps_the_instance_up_until_it_fails() {
     assert_eq!(http.post(REGISTER, probed(&mock, "/newer")).await.ok()["status"], "STARTING");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn an_instance_survives_the_rotation_of_its_token_but_not_the_last_revocation() {
     let (h, client) = start().await;
@@ -188,7 +189,7 @@ async fn an_instance_survives_the_rotation_of_its_token_but_not_the_last_revocat
     eventually("the removal", async || node(&client).await.is_none().then_some(())).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_restart_keeps_the_state_of_each_check_and_revives_no_expired_ttl() {
     let (mut h, client) = start().await;
     let checks = ["a", "b", "c"].map(|id| json!({ "CheckID": id, "TTL": "10m" }));
@@ -215,7 +216,7 @@ async fn a_restart_keeps_the_state_of_each_check_and_revives_no_expired_ttl() {
     checks_become(&h.http(OBSERVER), "a=passing b=warning c=critical d=critical service:a=critical").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_renewed_deadline_survives_a_restart() {
     let (mut h, client) = start().await;
     let definition = orders(json!([{ "ttl_ms": 600_000 }]));
@@ -236,7 +237,7 @@ async fn a_renewed_deadline_survives_a_restart() {
     assert!(instance.await.is_up());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_dead_instance_is_removed_when_another_program_registers_its_address() {
     let (h, client) = start().await;
     client.admin().finish_upgrade().await.unwrap();
@@ -264,7 +265,7 @@ async fn a_dead_instance_is_removed_when_another_program_registers_its_address()
     status_becomes(&web, "kept", "UP").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_instance_that_was_unreachable_before_a_restart_is_removed_when_its_address_is_reused() {
     let (mut h, client) = start().await;
     client.admin().finish_upgrade().await.unwrap();
@@ -285,7 +286,7 @@ async fn an_instance_that_was_unreachable_before_a_restart_is_removed_when_its_a
     disappears(&h.http(1), "orders").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_restart_during_a_recovery_replaces_the_retained_copy_without_a_gap() {
     let (mut h, _) = start().await;
     let mock = Mock::start("200 OK", None).await;
@@ -303,7 +304,7 @@ async fn a_restart_during_a_recovery_replaces_the_retained_copy_without_a_gap() 
     assert_eq!(node(&client).await.unwrap().version, 0, "it was created with another status");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_restarted_sidecar_forgets_a_remote_instance_only_if_it_has_moved() {
     let (mut h, client) = start().await;
     h.http(OBSERVER).post(REGISTER, orders(json!([]))).await.ok();
@@ -334,7 +335,7 @@ async fn a_restarted_sidecar_forgets_a_remote_instance_only_if_it_has_moved() {
     assert!(node(&client).await.is_none_or(|now| now == before));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn restarts_that_end_before_the_node_is_replaced_keep_the_instance_listed() {
     let (mut h, client) = start().await;
@@ -354,7 +355,7 @@ async fn restarts_that_end_before_the_node_is_replaced_keep_the_instance_listed(
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_repeated_registration_renews_its_ttl_after_a_restart_without_a_quorum() {
     let (mut h, _) = start().await;
     let beat = |passing: bool| orders(json!([{ "ttl_ms": 600_000, "passing": passing }]));
@@ -373,7 +374,7 @@ async fn a_repeated_registration_renews_its_ttl_after_a_restart_without_a_quorum
     status_becomes(&h.http(1), "orders", "UP").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_restart_keeps_the_time_since_which_a_check_has_been_failing() {
     let (mut h, _) = start().await;
     h.http(OBSERVER).post(REGISTER, orders(json!([{ "ttl_ms": 1000 }]))).await.ok();
@@ -391,7 +392,7 @@ async fn a_restart_keeps_the_time_since_which_a_check_has_been_failing() {
     disappears(&h.http(1), "orders").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn registrations_of_version_0_3_0_are_restored() {
     let (mut h, _) = start().await;
     h.ensemble.kill(OBSERVER);

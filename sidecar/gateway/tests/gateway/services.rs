@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use quorate::Client;
 use quorate_recipes::discovery::{Instance, InstanceBuilder, Registration, Registry, Status};
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use serde_json::{Value, json};
 
 use crate::harness::{Harness, Http, eventually};
@@ -43,7 +44,7 @@ async fn listing(http: &Http, expected: &[&str]) -> Value {
     .await
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn instances_are_filtered_and_paged() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -83,7 +84,7 @@ async fn instances_are_filtered_and_paged() {
     assert_eq!(http.get("/api/v1/services?limit=1").await.ok()["next"], "orders");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn blocked_readers_return_with_the_next_change_and_write_nothing() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -116,7 +117,7 @@ async fn blocked_readers_return_with_the_next_change_and_write_nothing() {
     assert!(ids(&gone).is_empty() && gone["index"].as_u64() > changed["index"].as_u64(), "{gone}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn views_open_without_a_quorum_and_catch_up_when_it_returns() {
     let mut h = Harness::with(TestEnsemble::builder().members(3).observers(1), |_, _| {}).await;
@@ -159,7 +160,7 @@ async fn views_open_without_a_quorum_and_catch_up_when_it_returns() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_service_that_empties_directly_after_an_outage_stays_listed() {
     let mut h = Harness::with(TestEnsemble::builder().members(2).tick(Duration::from_secs(1)), |_, _| {}).await;
     let http = h.http(1);
@@ -186,9 +187,9 @@ async fn a_service_that_empties_directly_after_an_outage_stays_listed() {
     assert_ne!(after["stale_ms"], 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn shutdown_answers_blocked_readers_and_closes_idle_sessions() {
-    let mut h = Harness::with(TestEnsemble::builder().tick(Duration::from_secs(2)), |_, _| {}).await;
+    let mut h = Harness::with(TestEnsemble::builder().tick(timeouts::TICK), |_, _| {}).await;
     let http = h.http(3);
     http.post("/api/v1/config", json!({ "application": "orders", "changes": [{ "key": "a", "value": "1" }] }))
         .await

@@ -12,6 +12,7 @@ use quorate_recipes::{
     lock_all,
 };
 use quorate_sidecar::testing::TestEnsemble;
+use quorate_testkit::timeouts;
 use serde_json::{Value, json};
 
 use crate::harness::{Harness, Http, eventually};
@@ -19,7 +20,7 @@ use crate::harness::{Harness, Http, eventually};
 const GUIDE: &str = include_str!("../../../../docs/operations/security.md");
 
 async fn start() -> Harness {
-    Harness::with(TestEnsemble::builder().members(1).tick(Duration::from_secs(2)), |_, _| {}).await
+    Harness::with(timeouts::ensemble(1), |_, _| {}).await
 }
 
 /// A client of the team `name`, and its HTTP client.
@@ -67,7 +68,7 @@ async fn becomes(http: &Http, route: &str, (list, field): (&str, &str), expected
     eventually(&what, async || (column(&get(http, route).await[list], field) == expected).then_some(())).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn the_policy_of_the_security_guide_covers_every_recipe() {
     let h = start_with_policy().await;
@@ -116,7 +117,7 @@ async fn the_policy_of_the_security_guide_covers_every_recipe() {
     eventually("the cached price", async || prices.get("eur")).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn a_team_sees_its_own_state_and_no_other_names() {
     let h = start_with_policy().await;
@@ -172,7 +173,7 @@ async fn fail_leader_task(client: &Client, service: &str) {
     app.run(|app| election.try_run(app.leaving(), |_| async { Err::<(), _>("disk full") })).await.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_team_sees_only_its_own_failing_tasks() {
     let h = start_with_policy().await;
     let (web, http) = team(&h, "web").await;
@@ -197,7 +198,7 @@ async fn a_team_sees_only_its_own_failing_tasks() {
     assert_eq!(column(&overview["unchecked"], "area"), ["settings", "jobs", "services", "locks"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn readable_subtrees_are_the_topmost_own_grants_relative_to_the_namespace() {
     let h = start().await;
     let client = h.client().await;
@@ -214,7 +215,7 @@ async fn readable_subtrees_are_the_topmost_own_grants_relative_to_the_namespace(
     assert_eq!((whole.subtrees, whole.all_nodes), (vec!["/b/c/x".to_owned()], true));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_overview_reports_what_acls_hide() {
     let h = start().await;
     let owner = Client::builder(h.ensemble.endpoints()).auth("digest", "u:p").connect().await.unwrap();
@@ -236,7 +237,7 @@ async fn the_overview_reports_what_acls_hide() {
     assert_eq!(get(&owner, "overview").await["unchecked"], json!([]));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_overview_reports_jobs_beyond_the_search_limit() {
     let h = start().await;
     let client = h.client().await;
@@ -251,7 +252,7 @@ async fn the_overview_reports_jobs_beyond_the_search_limit() {
     assert_eq!(column(&get(&h.http(1), "overview").await["unchecked"], "area"), ["jobs"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_observer_reports_that_it_has_not_checked_the_members() {
     let h = Harness::with(TestEnsemble::builder().members(1).observers(1), |_, _| {}).await;
 
@@ -260,7 +261,7 @@ async fn an_observer_reports_that_it_has_not_checked_the_members() {
     assert_eq!(column(&overview["unchecked"], "area"), ["ensemble"]);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn an_instance_is_named_by_its_path() {
     let h = start().await;
     let client = h.client().await;
@@ -282,7 +283,7 @@ async fn an_instance_is_named_by_its_path() {
     assert_eq!((&entry["Service"], &entry["ID"]), (&json!("web"), &json!("one")));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_settings_report_belongs_to_the_application_in_its_path() {
     let h = start().await;
     let client = h.client().await;
@@ -300,7 +301,7 @@ async fn a_settings_report_belongs_to_the_application_in_its_path() {
     assert_eq!(get(&http, "config/replicas?at=pay").await["total"], 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn blocking_query_of_the_services_returns_when_a_grant_changes() {
     let h = start_with_policy().await;
     let (_, web) = team(&h, "web").await;

@@ -30,7 +30,7 @@ async fn is_listed(client: &Client, service: &str) -> bool {
     client.exists(&format!("/services/{service}/a")).linearizable().await.unwrap().is_some()
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn only_the_last_worker_deregisters_and_a_late_duplicate_is_rejected() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -54,7 +54,7 @@ async fn only_the_last_worker_deregisters_and_a_late_duplicate_is_rejected() {
     assert_eq!(node(&client).await, None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_caller_without_a_worker_deregisters_all_workers() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -68,7 +68,7 @@ async fn a_caller_without_a_worker_deregisters_all_workers() {
     assert_eq!(node(&client).await, None);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left() {
     let h = Harness::start(1).await;
@@ -95,7 +95,7 @@ async fn expired_leases_remove_an_instance_only_if_the_other_workers_have_left()
     status_becomes(&http, "stalled", "DOWN").await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn after_a_restart_an_instance_waits_for_its_other_workers() {
     let outlasts_a_departure = async |is_wiped| {
@@ -122,7 +122,7 @@ async fn after_a_restart_an_instance_waits_for_its_other_workers() {
     tokio::join!(outlasts_a_departure(false), outlasts_a_departure(true));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn the_newest_definition_applies_and_repeats_keep_a_drain_without_writes() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -147,7 +147,7 @@ async fn the_newest_definition_applies_and_repeats_keep_a_drain_without_writes()
     assert_eq!(join(&http, "old", &version("4")).await.ok()["metadata"]["version"], "4");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn a_repeat_does_not_override_a_reported_failure() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -168,7 +168,7 @@ async fn a_repeat_does_not_override_a_reported_failure() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn another_identity_cannot_remove_a_worker() {
     let h = Harness::start(1).await;
     let client = h.client().await;
@@ -182,7 +182,7 @@ async fn another_identity_cannot_remove_a_worker() {
     join(&h.http(1), "1", &orders(json!([]))).await.ok();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn workers_are_limited_in_number_and_length() {
     let h = Harness::start(1).await;
     let http = h.http(1);
@@ -205,7 +205,7 @@ async fn workers_are_limited_in_number_and_length() {
     assert!(admitted >= 256 && rejection.text.contains("256 workers"), "{admitted}: {}", rejection.text);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn only_a_worker_brings_back_an_instance_that_was_unreachable() {
     let (mut h, _client) = start_with(|_, settings| settings.registrar.worker_ttl = Some(SHORT_WORKER_TTL)).await;

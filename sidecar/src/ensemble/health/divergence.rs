@@ -310,7 +310,7 @@ mod tests {
         assert!(!*disputed.borrow());
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn conflict_reported_during_a_query_is_queried_again() {
         let marks = DigestMarks::new(MemberId(1));
         let other = MemberId(2);
@@ -331,7 +331,7 @@ mod tests {
         assert!(marks.doubtful().is_empty(), "the conflicting request was not from that member");
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn conflicting_digest_in_a_request_counts_only_once_verified() {
         let marks = DigestMarks::new(MemberId(1));
         let disputed = marks.disputed();

@@ -58,7 +58,7 @@ impl VotePromise {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn each_heartbeat_extends_the_vote_promise() {
         const LASTS: Duration = Duration::from_millis(20);
         let promise = VotePromise::new(LASTS);

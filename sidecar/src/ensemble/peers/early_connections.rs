@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::ensemble::{config::Timing, peers::socket::PeerSockets};
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn fill_replaces_only_taken_or_closed_connections() {
         let long = Duration::from_secs(120);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -89,9 +89,8 @@ mod tests {
         let closed = listener.accept().await.unwrap();
 
         drop(closed);
-        while early.0.lock().iter().all(|early| !early.connecting.is_finished()) {
-            tokio::task::yield_now().await;
-        }
+        let has_finished = async || early.0.lock().iter().any(|early| early.connecting.is_finished());
+        quorate_testkit::wait::eventually("the close is noticed", has_finished).await;
         early.fill(&connector, 2, Duration::MAX);
         early.fill(&nowhere, 2, Duration::MAX);
 
@@ -100,7 +99,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn unused_connection_is_closed_when_it_expires() {
         let long = Duration::from_secs(60);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -516,7 +516,7 @@ mod tests {
         timeout(PATIENCE, connector.reach(NAME)).await.unwrap().unwrap().peer_addr().unwrap()
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test(real_time = "needs a full listen backlog")]
     async fn unresponsive_address_delays_neither_the_next_one_nor_one_from_a_later_lookup() {
         static LOOKUPS: Mutex<Vec<Vec<SocketAddr>>> = Mutex::new(Vec::new());
         let (_listener, silent) = black_hole();
@@ -529,7 +529,7 @@ mod tests {
         assert_eq!(reached(&connector).await, answering);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn last_known_address_is_dialed_with_a_warning_until_dns_recovers() {
         static RECORD: Mutex<Option<SocketAddr>> = Mutex::new(None);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

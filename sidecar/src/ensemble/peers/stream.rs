@@ -310,7 +310,7 @@ mod tests {
         asked.map(|mark| Ok(BarrierReply { number: mark?.zxid, log_index: 0 })).forward(answers).await
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn responses_arrive_in_order_and_the_stream_closes_cleanly() {
         // The buffer is smaller than a message, so every message arrives in several reads.
         let (near, far) = tokio::io::duplex(5);
@@ -323,7 +323,7 @@ mod tests {
         answering.await.unwrap().unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn rejection_carries_its_status_code_and_reason() {
         let (near, far) = tokio::io::duplex(1_000);
         let refusing = tokio::spawn(async {
@@ -361,7 +361,7 @@ mod tests {
         assert!(codec.decode(&mut too_long).is_err());
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn responses_received_before_a_disconnect_are_delivered() {
         let (near, far) = tokio::io::duplex(1_000);
         let answering = tokio::spawn(async {
@@ -377,7 +377,7 @@ mod tests {
         assert!(answers.next().await.is_none_or(|ended| ended.is_err()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn truncated_or_malformed_message_is_an_error() {
         for rest in [&b"\0\0\0\x09abc"[..], b"\0\0\0\x02\xff\xff"] {
             let (near, far) = tokio::io::duplex(1_000);

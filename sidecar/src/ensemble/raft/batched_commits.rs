@@ -100,7 +100,7 @@ mod tests {
         (sender, BatchedCommits::new(ReceiverStream::new(receiver)))
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn empty_request_is_sent_without_waiting_for_a_timer() {
         let (sender, mut requests) = requests();
         sender.send(request(7, 0)).await.unwrap();
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(requests.next().await.map(summary), Some((7, 0)));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn empty_request_is_batched_with_the_next_entries() {
         let (sender, mut requests) = requests();
         sender.send(request(7, 0)).await.unwrap();
@@ -128,7 +128,7 @@ mod tests {
         assert!(requests.poll_next_unpin(&mut cx).is_pending());
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn held_request_is_sent_when_the_stream_ends() {
         let sent = [request(1, 1), request(1, 0), request(2, 0), request(2, 1), request(3, 0)];
         // Like openraft's stream, this one must not be polled after it has ended.

@@ -154,7 +154,7 @@ mod tests {
         timeout(TIMEOUT, replies.map(|reply| reply.unwrap().promise_ms).collect()).await.unwrap()
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn fully_acknowledged_stream_passes_its_connection_to_the_next() {
         let log = ReplicationStream::default();
         let link = link().await;
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(connections(&log, &link, 7).await, [1, 1]);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn connection_is_not_reused_for_another_disk() {
         let log = ReplicationStream::default();
         let link = link().await;
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(connections(&log, &link, 8).await, [2, 2]);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn a_connection_is_not_kept_after_a_conflict() {
         let log = ReplicationStream::default();
         let link = link().await;

@@ -221,6 +221,7 @@ mod tests {
     use futures_util::{FutureExt, TryStreamExt};
     use openraft::{EntryPayload, type_config::TypeConfigExt};
     use parking_lot::Mutex;
+    use quorate_testkit::failpoint::Blocked;
     use quorate_tree::MemberId;
     use tempfile::TempDir;
 
@@ -294,7 +295,7 @@ mod tests {
         copy
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test(real_time = "races the callback against the sync")]
     async fn every_completed_vote_and_append_survives_a_power_loss() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
@@ -317,28 +318,16 @@ mod tests {
         }
     }
 
-    /// Pauses the writes of a log until it is dropped.
-    struct HungDisk(String);
-
-    impl HungDisk {
-        fn at(dir: &Path) -> Self {
-            let point = format!("log-before-write@{}", dir.join("log").display());
-            fail::cfg(&point, "pause").unwrap();
-            Self(point)
-        }
+    /// Blocks the writes of a log until the result is dropped.
+    fn hang_disk(dir: &Path) -> Blocked {
+        Blocked::at(format!("log-before-write@{}", dir.join("log").display()))
     }
 
-    impl Drop for HungDisk {
-        fn drop(&mut self) {
-            fail::remove(&self.0);
-        }
-    }
-
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn append_does_not_wait_for_a_full_queue() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
-        let _hung = HungDisk::at(dir.path());
+        let _hung = hang_disk(dir.path());
         let queue_bytes = LogOptions::default().queue_bytes as usize;
         store.append([entry(1, 0, queue_bytes)], IOFlushed::noop()).await.unwrap();
         assert!(!store.log.has_capacity());
@@ -348,12 +337,12 @@ mod tests {
         appended.expect("Raft would handle no heartbeat meanwhile").unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn elections_pause_while_a_vote_is_stored_and_for_a_limited_time_afterwards() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
         let pause = store.election_pause();
-        let hung = HungDisk::at(dir.path());
+        let hung = hang_disk(dir.path());
         assert!(!pause.is_active());
 
         let vote = Vote::new(3, 2);
@@ -372,7 +361,7 @@ mod tests {
         assert!(!pause.is_active());
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn unapplied_entries_are_not_purged() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, store) = open(dir.path());
@@ -389,7 +378,7 @@ mod tests {
         assert_eq!(store.try_get_log_entries(..).await.unwrap()[0].log_id.index, 5);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn replication_reads_are_size_limited_but_never_empty() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());
@@ -401,7 +390,7 @@ mod tests {
         assert_eq!(store.limited_get_log_entries(1, 2).await.unwrap(), entries[1..2]);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn entry_stream_returns_the_whole_range() {
         let dir = tempfile::tempdir().unwrap();
         let (_data, mut store) = open(dir.path());

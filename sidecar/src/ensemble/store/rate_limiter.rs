@@ -67,7 +67,7 @@ mod tests {
         tokio::task::spawn_blocking(test).await.unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn pauses_while_the_log_is_growing() {
         let last = AtomicU64::new(1);
         blocking(move || {
@@ -82,7 +82,7 @@ mod tests {
         .await;
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn does_not_pause_while_the_log_is_idle() {
         blocking(|| {
             let mut pace = DiskRateLimiter::new(|| Some(1), CancellationToken::new());
@@ -98,7 +98,7 @@ mod tests {
         .await;
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn shutdown_interrupts_the_pause() {
         let last = AtomicU64::new(1);
         blocking(move || {

@@ -33,7 +33,7 @@ pub(super) async fn restore(cluster: &Cluster, file: &std::path::Path) -> Result
     backup::restore(file, cluster.hosts[&1].data_dir.path(), &first).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn restored_member_accepts_writes_only_after_a_majority_has_joined() {
     let (_dir, file, mut cluster) = backed_up().await;
     let begun = restore(&cluster, &file).await.unwrap();
@@ -63,7 +63,7 @@ async fn restored_member_accepts_writes_only_after_a_majority_has_joined() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn empty_members_do_not_bootstrap_while_the_restored_member_restarts() {
     let (_dir, file, mut cluster) = backed_up().await;
     restore(&cluster, &file).await.unwrap();
@@ -84,7 +84,7 @@ async fn empty_members_do_not_bootstrap_while_the_restored_member_restarts() {
 }
 
 /// Otherwise, the disk could hold the start of one ensemble's log and the rest of another's.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn disk_bound_to_an_ensemble_does_not_join_another_after_a_restart() {
     let (_dir, file, mut cluster) = backed_up().await;
     restore(&cluster, &file).await.unwrap();
@@ -103,7 +103,7 @@ async fn disk_bound_to_an_ensemble_does_not_join_another_after_a_restart() {
 }
 
 /// The restored log starts with an entry id that no other ensemble has.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn restored_member_does_not_follow_a_separately_bootstrapped_ensemble() {
     let (_dir, file, mut cluster) = backed_up().await;
@@ -122,7 +122,7 @@ async fn restored_member_does_not_follow_a_separately_bootstrapped_ensemble() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn corrupt_backup_is_detected_and_leaves_the_directory_empty() {
     let (dir, file, cluster) = backed_up().await;
     let whole = fs::read(&file).unwrap();
@@ -143,7 +143,7 @@ async fn corrupt_backup_is_detected_and_leaves_the_directory_empty() {
     assert!(matches!(restore(&cluster, &file).await, Err(BackupError::Refused(_))), "the directory is not empty");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
     let (_dir, file, cluster) = backed_up().await;
     let one = restore(&cluster, &file).await.unwrap();
@@ -156,7 +156,7 @@ async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
     assert!(other.zxid >= one.zxid + (1 << 20));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn back_to_back_restores_get_increasing_zxids() {
     let (_folder, file, cluster) = backed_up().await;
     let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };

@@ -160,7 +160,7 @@ impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
 
 const MEMBER: MemberId = MemberId(1);
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn log_and_state_machine_pass_the_openraft_suite() {
     Suite::test_all(Builder).await.unwrap();

@@ -14,7 +14,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_with_a_nearly_full_disk_transfers_leadership() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -27,7 +27,7 @@ async fn leader_with_a_nearly_full_disk_transfers_leadership() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_stays_and_rejects_writes_while_most_disks_are_nearly_full() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -26,7 +26,7 @@ pub(super) async fn pass_a_mark(running: &Running, node: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn diverged_member_stops_and_cannot_restart_with_its_data() {
     let mut cluster = Cluster::started(3).await;
@@ -54,7 +54,7 @@ async fn diverged_member_stops_and_cannot_restart_with_its_data() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn two_differing_members_stop_serving_until_a_third_breaks_the_tie() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

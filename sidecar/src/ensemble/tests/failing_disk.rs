@@ -8,7 +8,7 @@ fn fail_log(cluster: &Cluster, member: u8, point: &str) {
     fail::cfg(format!("{point}@{}", dir.display()), "return").unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn log_failure_stops_the_leader_and_the_write_commits_once() {
     for point in ["log-before-write", "log-after-sync"] {
         let mut cluster = Cluster::started(3).await;
@@ -29,7 +29,7 @@ async fn log_failure_stops_the_leader_and_the_write_commits_once() {
 }
 
 /// On a single thread, a task that busy-loops on a closed channel would block the shutdown forever.
-#[test]
+#[quorate_testkit::test]
 fn single_threaded_member_shuts_down_after_a_log_failure() {
     let (done, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

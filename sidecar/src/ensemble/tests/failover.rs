@@ -83,7 +83,7 @@ pub(super) async fn made(cluster: &Cluster, member: u8, count: usize) {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_apply_once_and_in_order_across_a_leader_crash() {
     let (mut cluster, leader, session) = started_with_queue().await;
     let followers = cluster.followers(leader);
@@ -102,7 +102,7 @@ async fn proposals_apply_once_and_in_order_across_a_leader_crash() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_on_a_partitioned_leader_apply_after_it_reconnects() {
     let (cluster, leader, session) = started_with_queue().await;
     let other = cluster.followers(leader)[0];
@@ -129,7 +129,7 @@ async fn proposals_on_a_partitioned_leader_apply_after_it_reconnects() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn lagging_follower_is_not_ready_although_connected() {
     let mut cluster = Cluster { election_timeout_ms: 300, ..Cluster::new(3) };
     cluster.start_all().await;
@@ -156,7 +156,7 @@ async fn lagging_follower_is_not_ready_although_connected() {
 }
 
 /// A regression test for <https://github.com/databendlabs/openraft/issues/2080>.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn majority_elects_a_leader_although_one_voter_still_hears_the_old_one() {
     let mut cluster = Cluster::started(5).await;
@@ -177,7 +177,7 @@ async fn majority_elects_a_leader_although_one_voter_still_hears_the_old_one() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_stay_in_order_when_the_leader_lease_lapses() {
     let (cluster, leader, session) = started_with_queue().await;
     let followers = cluster.followers(leader);
@@ -205,7 +205,7 @@ async fn proposals_stay_in_order_when_the_leader_lease_lapses() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn rejoining_follower_does_not_cause_an_election() {
     let (cluster, leader, session) = started_with_queue().await;
     let away = cluster.followers(leader)[0];
@@ -223,7 +223,7 @@ async fn rejoining_follower_does_not_cause_an_election() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_apply_once_and_in_order_across_a_follower_restart() {
     let (mut cluster, leader, session) = started_with_queue().await;
     let member = cluster.followers(leader)[0];
@@ -238,7 +238,7 @@ async fn proposals_apply_once_and_in_order_across_a_follower_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_apply_once_and_in_order_across_a_leadership_transfer() {
     let (cluster, leader, session) = started_with_queue().await;
     let followers = cluster.followers(leader);
@@ -260,7 +260,7 @@ async fn proposals_apply_once_and_in_order_across_a_leadership_transfer() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leadership_transfer_requires_the_leader_and_a_voting_target() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -275,7 +275,7 @@ async fn leadership_transfer_requires_the_leader_and_a_voting_target() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn transfer_to_an_unreachable_member_fails_and_the_leader_keeps_serving() {
     let (cluster, leader, session) = started_with_queue().await;
     let away = cluster.followers(leader)[0];
@@ -290,7 +290,7 @@ async fn transfer_to_an_unreachable_member_fails_and_the_leader_keeps_serving() 
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn crashed_leader_is_replaced_without_an_election_timeout() {
     let (mut cluster, leader, session) = started_with_long_turns(3).await;
     let term = cluster.member(leader).status().term;
@@ -305,7 +305,7 @@ async fn crashed_leader_is_replaced_without_an_election_timeout() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn five_members_survive_two_successive_leader_crashes() {
     let (mut cluster, first, session) = started_with_long_turns(5).await;
@@ -321,7 +321,7 @@ async fn five_members_survive_two_successive_leader_crashes() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn connection_resets_do_not_cause_an_election() {
     let (cluster, leader, session) = started_without_election_timeouts().await;
     let follower = cluster.followers(leader)[0];
@@ -345,7 +345,7 @@ async fn connection_resets_do_not_cause_an_election() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn paused_or_partitioned_leader_is_not_treated_as_crashed() {
     let (cluster, leader, session) = started_without_election_timeouts().await;
     let followers = cluster.followers(leader);
@@ -372,7 +372,7 @@ async fn paused_or_partitioned_leader_is_not_treated_as_crashed() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn one_followers_false_crash_detection_causes_no_election() {
     let (cluster, leader, session) = started_without_election_timeouts().await;
     let [mistaken, other] = cluster.followers(leader)[..] else { panic!("the leader has two followers") };
@@ -393,7 +393,7 @@ async fn one_followers_false_crash_detection_causes_no_election() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_wrongly_detected_as_crashed_confirms_no_stale_read() {
     let (cluster, leader, session) = started_with_long_turns(3).await;
     let others = cluster.followers(leader);

@@ -38,7 +38,7 @@ async fn propose_as(cluster: &Cluster, from: u8, leader: u8, proposals: Vec<Byte
 }
 
 /// If such a proposal were committed, it would stop every member that applies it, again after each restart.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn undecodable_proposal_is_not_committed() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -70,7 +70,7 @@ async fn refusal(cluster: &Cluster, member: u8, handshake: Option<peer::Greeting
     stream::open::<_, _, peer::LeaderFrame>(socket, opening, frames).await.map(|_| ()).unwrap_err().code()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn unauthenticated_and_unknown_streams_are_rejected_with_a_reason() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -90,7 +90,7 @@ async fn unauthenticated_and_unknown_streams_are_rejected_with_a_reason() {
 }
 
 /// A single forged proposal in a member's stream would make that member treat its disk as stale and stop.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn replayed_handshake_does_not_authenticate_a_caller() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -157,7 +157,7 @@ async fn replayed_handshake_does_not_authenticate_a_caller() {
 }
 
 /// If it were trusted, a forged history or digest would stop a member and mark its directory as unusable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn forged_history_or_digest_does_not_stop_a_member() {
     let mut cluster = Cluster::started(3).await;
@@ -194,7 +194,7 @@ async fn forged_history_or_digest_does_not_stop_a_member() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn oversized_handshake_is_rejected_and_long_text_is_truncated() {
     let cluster = Cluster::started(3).await;
     let known = handshake_of(&cluster, 1).await;
@@ -217,7 +217,7 @@ async fn oversized_handshake_is_rejected_and_long_text_is_truncated() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn flooding_the_peer_ports_does_not_lock_members_out() {
     let mut cluster = Cluster::started(3).await;
@@ -242,7 +242,7 @@ async fn flooding_the_peer_ports_does_not_lock_members_out() {
 }
 
 /// Only the leader may register disks, in its own proposal stream.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn follower_cannot_propose_a_disk_registration() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

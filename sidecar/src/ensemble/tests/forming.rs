@@ -17,7 +17,7 @@ use crate::ensemble::{
     store::log::LogStore,
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_of_every_member_are_applied_everywhere() {
     let cluster = Cluster::started(3).await;
 
@@ -33,7 +33,7 @@ async fn proposals_of_every_member_are_applied_everywhere() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn single_member_ensemble_serves_and_survives_a_restart() {
     let mut cluster = Cluster::started(1).await;
     let session = cluster.member(1).open_session(10_000).await;
@@ -48,7 +48,7 @@ async fn single_member_ensemble_serves_and_survives_a_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn new_ensemble_starts_at_the_configured_feature_level() {
     for initial_level in [LEVEL_MAX, 2] {
         let mut cluster = Cluster { initial_level, ..Cluster::new(3) };
@@ -62,7 +62,7 @@ async fn new_ensemble_starts_at_the_configured_feature_level() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn majority_bootstraps_at_level_0_and_the_last_member_joins_later() {
     let mut cluster = Cluster { initial_level: LEVEL_MAX, ..Cluster::new(3) };
     cluster.start(2).await;
@@ -79,7 +79,7 @@ async fn majority_bootstraps_at_level_0_and_the_last_member_joins_later() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn writes_survive_a_crash_of_all_members() {
     let mut cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(10_000).await;
@@ -99,7 +99,7 @@ async fn writes_survive_a_crash_of_all_members() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn read_after_a_barrier_sees_writes_made_through_other_members() {
     let cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(10_000).await;
@@ -116,7 +116,7 @@ async fn read_after_a_barrier_sees_writes_made_through_other_members() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn zookeeper_config_lists_all_members_across_a_failover() {
     let mut cluster = Cluster::started(3).await;
     let lines: Vec<String> = (1..=3)
@@ -149,7 +149,7 @@ async fn zookeeper_config_lists_all_members_across_a_failover() {
 
 /// The reconciler can learn of a new term before the leader task, which then drops its registrations. Unless they are
 /// proposed again, no member ever becomes ready.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn disk_registration_is_retried_if_the_leader_task_starts_late() {
     let cluster = Cluster::started(1).await;
     let Running { ensemble, replica, .. } = cluster.member(1);
@@ -226,7 +226,7 @@ fn forget_joining(cluster: &Cluster, member: u8) {
 
 /// The power can fail after the leader has recorded that it joined, but before the followers have. They acknowledged
 /// their registrations, so they must vote, or no leader could ever be elected again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn member_votes_once_its_disk_registration_is_in_its_log() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -248,7 +248,7 @@ async fn member_votes_once_its_disk_registration_is_in_its_log() {
 }
 
 /// The initial registrations rely on this: a log that has one of them has all, so a majority can vote.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_commands_proposed_together_share_one_log_entry() {
     let cluster = Cluster::started(1).await;
     let parts = cluster.member(1).ensemble.voter().unwrap();

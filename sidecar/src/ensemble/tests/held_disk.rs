@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use quorate_proto::peer;
+use quorate_testkit::failpoint::Blocked;
 use tokio::net::TcpStream;
 
 use super::*;
@@ -21,7 +22,7 @@ pub(super) fn log_write(cluster: &Cluster, member: u8) -> String {
 }
 
 /// Without a shared memory budget, each new connection could queue another 66 requests.
-#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[quorate_testkit::test(worker_threads = 3)]
 async fn reconnecting_peer_cannot_exhaust_a_stalled_members_memory() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -60,7 +61,7 @@ async fn reconnecting_peer_cannot_exhaust_a_stalled_members_memory() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn follower_catches_up_after_a_disk_stall_with_connection_resets() {
     let cluster = Cluster::started(3).await;
@@ -68,9 +69,8 @@ async fn follower_catches_up_after_a_disk_stall_with_connection_resets() {
     let held = cluster.followers(leader)[0];
     let session = cluster.member(leader).open_session(40_000).await;
     cluster.member(leader).write(session, create("/big")).await;
-    let point = log_write(&cluster, held);
 
-    fail::cfg(&point, "pause").unwrap();
+    let hung = Blocked::at(log_write(&cluster, held));
     // Write more than the log's queue and the append budget can hold.
     for written in 1..=50 {
         cluster.member(leader).write(session, set("/big", MIB)).await;
@@ -78,14 +78,14 @@ async fn follower_catches_up_after_a_disk_stall_with_connection_resets() {
             cluster.member(held).faults.reset();
         }
     }
-    fail::remove(&point);
+    drop(hung);
 
     cluster.agreed("/").await;
     cluster.stop().await;
 }
 
 /// A follower that is always behind must not make the leader's log grow until its disk is full.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn slow_follower_gets_a_snapshot_and_does_not_block_log_compaction() {
     let mut cluster = Cluster::new(3);
@@ -124,7 +124,7 @@ async fn slow_follower_gets_a_snapshot_and_does_not_block_log_compaction() {
 }
 
 /// The test is single-threaded, so that its subscriber captures the member's log output.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn cancelled_liveness_probe_logs_no_error() {
     let cluster = Cluster::started(1).await;
     let ensemble = &cluster.member(1).ensemble;

@@ -53,7 +53,7 @@ impl Proxied {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn hung_connections_to_a_follower_are_replaced() {
     let proxied = Proxied::start().await;
     let term = proxied.cluster.member(proxied.leader).status().term;
@@ -65,7 +65,7 @@ async fn hung_connections_to_a_follower_are_replaced() {
     proxied.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn hung_replication_to_the_last_follower_is_replaced() {
     let mut proxied = Proxied::start().await;
     proxied.cluster.kill(proxied.cluster.followers(proxied.leader)[1]).await;
@@ -80,7 +80,7 @@ async fn hung_replication_to_the_last_follower_is_replaced() {
     proxied.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn hung_forwarding_is_replaced() {
     let proxied = Proxied::start().await;
 
@@ -90,7 +90,7 @@ async fn hung_forwarding_is_replaced() {
     proxied.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn forwarding_whose_responses_hang_is_replaced_although_writes_get_through() {
     let proxied = Proxied::start().await;
@@ -113,7 +113,7 @@ async fn forwarding_whose_responses_hang_is_replaced_although_writes_get_through
     proxied.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn follower_is_stuck_if_each_forwarding_stream_is_closed_at_a_large_frame() {
     let proxied = Proxied::start().await;
     let follower = proxied.cluster.member(proxied.follower);
@@ -125,7 +125,7 @@ async fn follower_is_stuck_if_each_forwarding_stream_is_closed_at_a_large_frame(
     proxied.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn forwarding_that_takes_longer_than_the_limit_is_not_replaced() {
     let proxied = Proxied::start().await;
     proxied.links[&proxied.leader].change(|faults| faults.pause_at = Some((VALUE, Duration::from_millis(100))));

@@ -7,7 +7,7 @@ fn is_voter(cluster: &Cluster, seen_by: u8, member: u8) -> bool {
     cluster.member(seen_by).status().members.iter().any(|status| status.id.0 == member && status.voter)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn wiped_member_rejoins_under_load_and_restores_redundancy() {
     let mut cluster = Cluster::started(3).await;
@@ -45,7 +45,7 @@ async fn wiped_member_rejoins_under_load_and_restores_redundancy() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn wiped_member_cannot_help_elect_a_leader_that_lacks_writes() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -70,7 +70,7 @@ async fn wiped_member_cannot_help_elect_a_leader_that_lacks_writes() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn vote_of_a_replaced_disk_does_not_count_when_it_returns() {
     let mut cluster = Cluster::started(3).await;
@@ -105,7 +105,7 @@ async fn vote_of_a_replaced_disk_does_not_count_when_it_returns() {
 }
 
 /// The same leader must be able to register a disk again that it has registered before.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn returning_disk_is_registered_and_promoted_again() {
     let mut cluster = Cluster::started(3).await;
@@ -125,7 +125,7 @@ async fn returning_disk_is_registered_and_promoted_again() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn empty_member_with_a_mismatched_address_is_rejected_on_both_sides() {
     let mut cluster = Cluster::new(3);
     cluster.start(1).await;
@@ -149,7 +149,7 @@ async fn empty_member_with_a_mismatched_address_is_rejected_on_both_sides() {
 }
 
 /// The first start has an empty disk, and the later ones have data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn configured_member_list_is_only_a_seed_after_bootstrap() {
     let mut cluster = Cluster::new(3);
     cluster.start(1).await;
@@ -171,7 +171,7 @@ async fn configured_member_list_is_only_a_seed_after_bootstrap() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn disk_of_another_ensemble_is_rejected_while_the_others_serve() {
     let mut cluster = Cluster::started(3).await;
     let mut foreign = Cluster::new(3);
@@ -217,7 +217,7 @@ fn clear_joined_flag(dir: &std::path::Path) {
 }
 
 /// No entry is written meanwhile, and the member's configured list names only one of its peers.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn member_registered_only_in_its_snapshot_joins_and_needs_no_recovery() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -22,7 +22,7 @@ fn look_up(record: &Mutex<Option<SocketAddr>>) -> io::Result<Vec<SocketAddr>> {
     Ok(vec![record.lock().ok_or(io::ErrorKind::NotFound)?])
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn member_is_dismissed_only_by_a_successor_that_dns_leads_to() {
     static RECORD: Mutex<Option<SocketAddr>> = Mutex::new(None);
     let original = Cluster::started(1).await;
@@ -90,7 +90,7 @@ async fn check_observer(
     kit.shutdown().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_ignores_a_successor_at_the_last_known_address_of_a_name() {
     static RECORD: Mutex<Option<SocketAddr>> = Mutex::new(None);
     // The record is deleted after the first lookup, whose result is there before the observer's first search.
@@ -108,7 +108,7 @@ async fn observer_ignores_a_successor_at_the_last_known_address_of_a_name() {
     .await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_ignores_a_successor_at_a_learned_ip_address() {
     static RECORD: Mutex<Option<SocketAddr>> = Mutex::new(None);
     let learn =

@@ -12,7 +12,7 @@ use crate::ensemble::{
     },
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn link_reconnects_after_reaching_the_wrong_member() {
     let cluster = Cluster::started(3).await;
     let proxy = Proxy::start("127.0.0.1:0", &cluster.peers[&MemberId(2)], Link::default()).await.unwrap();

@@ -50,7 +50,7 @@ async fn write(cluster: &Cluster, by: u8, session: SessionId, names: &mut Vec<St
     names.push(name);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn ensemble_grows_to_three_and_replaces_every_member_without_data_loss() {
     let mut cluster = Cluster::started(1).await;
@@ -95,7 +95,7 @@ async fn ensemble_grows_to_three_and_replaces_every_member_without_data_loss() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn two_failed_members_of_five_are_replaced_in_one_change() {
     let mut cluster = Cluster::started(5).await;
@@ -125,7 +125,7 @@ async fn two_failed_members_of_five_are_replaced_in_one_change() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn member_that_is_added_again_while_it_shuts_down_gets_no_vote() {
     let cluster = Cluster::started(3).await;
@@ -146,7 +146,7 @@ async fn member_that_is_added_again_while_it_shuts_down_gets_no_vote() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn removed_member_stops_and_can_be_added_again_with_an_empty_disk() {
     let mut cluster = Cluster::started(3).await;
@@ -176,7 +176,7 @@ async fn removed_member_stops_and_can_be_added_again_with_an_empty_disk() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn moved_member_is_reached_at_its_new_address() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -198,7 +198,7 @@ async fn moved_member_is_reached_at_its_new_address() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn invalid_and_outdated_membership_changes_are_rejected() {
     let cluster = Cluster::started(3).await;
     let change = async |members: &[(u8, &str)], version| {

@@ -35,7 +35,7 @@ async fn open_session(through: &Ensemble) {
     timeout(PATIENCE, through.ask(op)).await.unwrap().unwrap().outcome.unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn observers_move_back_up_when_a_member_returns_and_then_stay() {
     let mut kit = TestEnsemble::builder().members(3).observers(4).feed_max(1).start().await.unwrap();
@@ -59,7 +59,7 @@ async fn observers_move_back_up_when_a_member_returns_and_then_stay() {
 }
 
 /// The member still answers heartbeats, so it stays ready for longer than a session lasts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn observer_leaves_a_ready_member_whose_replica_is_stalled() {
     let kit = TestEnsemble::builder().members(3).observers(1).tick(Duration::from_secs(2)).start().await.unwrap();
     let ensemble = |id| kit.parts(id).0.ensemble().clone();
@@ -83,7 +83,7 @@ async fn observer_leaves_a_ready_member_whose_replica_is_stalled() {
     kit.shutdown().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn diverged_observer_replica_is_replaced() {
     let (kit, member, observer) = member_and_observer().await;
     kit.agreed().await.unwrap();
@@ -98,7 +98,7 @@ async fn diverged_observer_replica_is_replaced() {
     open_session(&observer).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn proposal_pending_in_an_evicted_observer_stream_is_applied_once() {
     let (kit, member, observer) = member_and_observer().await;
@@ -115,7 +115,7 @@ async fn proposal_pending_in_an_evicted_observer_stream_is_applied_once() {
     assert_eq!(kit.status(1).unwrap().sessions, 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_with_a_forbidden_proposal_is_disconnected() {
     let (kit, member, observer) = member_and_observer().await;
     let address = kit.parts(1).1.feed.as_ref().unwrap().address.to_string();
@@ -150,7 +150,7 @@ async fn observer_with_a_forbidden_proposal_is_disconnected() {
     assert_eq!(kit.agreed().await.unwrap().0, before + 2, "only an enrollment and a session were applied");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_ahead_of_the_ensemble_discards_its_replica() {
     let (mut kit, _, observer) = member_and_observer().await;
     kit.agreed().await.unwrap();
@@ -170,7 +170,7 @@ async fn observer_ahead_of_the_ensemble_discards_its_replica() {
 }
 
 /// While the upstream is paused, more entries are written, and in one variant snapshots that purge the log.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn new_observer_misses_no_entry_wherever_its_upstream_pauses() {
     let builder = TestEnsemble::builder().members(1).observers(1).snapshot_log_bytes(1 << 10);
     let mut kit = builder.tick(Duration::from_secs(2)).start().await.unwrap();
@@ -205,7 +205,7 @@ async fn new_observer_misses_no_entry_wherever_its_upstream_pauses() {
 }
 
 /// The rate limiter never releases this stream, and the election timeout is too long for the observer to reconnect.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn entries_that_an_observer_awaits_bypass_the_rate_limiter() {
     let builder = TestEnsemble::builder().members(1).observers(1).tick(Duration::from_secs(20));
     let kit = builder.election_timeout(Duration::from_secs(4)).start().await.unwrap();
@@ -224,7 +224,7 @@ async fn entries_that_an_observer_awaits_bypass_the_rate_limiter() {
     assert_eq!(kit.status(2).unwrap().sessions, 2);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_that_gets_no_log_entries_answers_no_heartbeat() {
     let (kit, member, observer) = member_and_observer().await;
     let open = Op::OpenSession { timeout_ms: 600_000, password: vec![7; 16].into(), client_name: "test".into() };
@@ -243,7 +243,7 @@ async fn observer_that_gets_no_log_entries_answers_no_heartbeat() {
     assert!(!observer.is_stalled());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_reopens_a_replication_stream_that_delivers_nothing() {
     let builder = TestEnsemble::builder().members(1).observers(1).election_timeout(Duration::from_millis(200));
     let kit = builder.start().await.unwrap();
@@ -260,7 +260,7 @@ async fn observer_reopens_a_replication_stream_that_delivers_nothing() {
     fail::remove(&point);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn observer_reopens_a_replication_stream_that_delivers_nothing_from_its_start() {
     let builder = TestEnsemble::builder().members(1).observers(1).election_timeout(Duration::from_millis(200));
     let kit = builder.start().await.unwrap();
@@ -295,7 +295,7 @@ async fn three_hops_without_answers() -> (TestEnsemble, Ensemble, Ensemble) {
 }
 
 /// If each hop waited for the previous response, the worst-case latency would double at every hop.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn keepalives_and_barriers_are_pipelined_across_three_hops() {
     let (kit, top, deepest) = three_hops_without_answers().await;
 
@@ -310,7 +310,7 @@ async fn keepalives_and_barriers_are_pipelined_across_three_hops() {
     timeout(PATIENCE, try_join_all(reads)).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn relay_at_its_limit_batches_downstream_keepalives_and_barriers() {
     let (kit, top, deepest) = three_hops_without_answers().await;
     let barriers = &top.parts.barriers;
@@ -340,7 +340,7 @@ async fn relay_at_its_limit_batches_downstream_keepalives_and_barriers() {
     assert!(!answers.contains(&Err(KeepaliveError::Stopped)), "{answers:?}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn full_write_window_does_not_block_keepalives_and_barriers() {
     let (kit, top, deepest) = three_hops_without_answers().await;
     let mut writes = try_join_all((0..20).map(|_| deepest.ask(set("/", WINDOW_BYTES)))).boxed();

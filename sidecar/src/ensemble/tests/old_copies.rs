@@ -37,7 +37,7 @@ async fn is_refused(cluster: &mut Cluster, member: u8) {
     assert!(matches!(&refused, EnsembleError::DataDir(DataDirError::OldCopy { .. })), "{refused:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn stale_disk_neither_votes_nor_serves_and_can_be_replaced() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -70,7 +70,7 @@ async fn stale_disk_neither_votes_nor_serves_and_can_be_replaced() {
 }
 
 /// No peer knows of a later incarnation, but the leader knows which entries the member acknowledged.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn leader_detects_a_disk_that_lacks_acknowledged_entries() {
     let mut cluster = Cluster::started(3).await;
@@ -98,7 +98,7 @@ async fn leader_detects_a_disk_that_lacks_acknowledged_entries() {
 }
 
 /// Together with a lagging member, the stale one could otherwise elect a leader that lacks acknowledged writes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn member_stops_voting_once_its_disk_is_suspected_stale() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -124,7 +124,7 @@ async fn member_stops_voting_once_its_disk_is_suspected_stale() {
 }
 
 /// The later copies record restarts that the earlier ones lack, so those look stale without `--from-backup`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn directory_copies_from_different_times_need_from_backup() {
     let mut cluster = Cluster::started(3).await;
@@ -158,7 +158,7 @@ async fn directory_copies_from_different_times_need_from_backup() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn consistent_directory_copies_of_all_members_can_be_restored() {
     let mut cluster = Cluster::started(3).await;

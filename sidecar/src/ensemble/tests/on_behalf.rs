@@ -87,7 +87,7 @@ impl Isolated {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn commit_reaches_exactly_the_entry_of_the_current_leader() {
     let follower = Isolated::start().await;
     let [first, second] = follower.append().await;
@@ -107,7 +107,7 @@ async fn commit_reaches_exactly_the_entry_of_the_current_leader() {
     follower.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn discarding_the_lease_of_the_current_term_allows_votes_and_starts_no_election() {
     let follower = Isolated::start().await;
     let term = follower.term();
@@ -121,7 +121,7 @@ async fn discarding_the_lease_of_the_current_term_allows_votes_and_starts_no_ele
     follower.cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn following_stores_the_vote_keeps_the_log_and_rejects_an_earlier_leader() {
     let follower = Isolated::start().await;
     let vote = follower.vote(follower.term());

@@ -3,7 +3,7 @@
 use super::*;
 use crate::status::MemberStatus;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_without_a_quorum_reports_no_leader() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -21,7 +21,7 @@ async fn leader_without_a_quorum_reports_no_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn member_that_restarts_without_a_quorum_does_not_claim_to_have_lost_its_vote() {
     let mut cluster = Cluster::started(3).await;
     for member in 1..=3 {
@@ -38,7 +38,7 @@ async fn member_that_restarts_without_a_quorum_does_not_claim_to_have_lost_its_v
 }
 
 /// openraft keeps naming the last leader until another is elected, so the status must not rely on it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn partitioned_follower_reports_no_leader_until_it_reconnects() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -52,7 +52,7 @@ async fn partitioned_follower_reports_no_leader_until_it_reconnects() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn follower_status_reports_the_health_of_its_peers() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

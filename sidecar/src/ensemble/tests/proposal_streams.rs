@@ -21,7 +21,7 @@ impl Running {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn proposals_apply_once_and_in_order_when_the_registered_disk_id_changes() {
     let (cluster, leader, session) = started_with_queue().await;
     let follower = cluster.followers(leader)[0];
@@ -51,7 +51,7 @@ async fn proposals_apply_once_and_in_order_when_the_registered_disk_id_changes()
 }
 
 /// The incarnation of a stream restart must be persisted, or the next start would mistake the disk for a stale copy.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn member_can_restart_after_its_proposal_stream_was_restarted() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -82,7 +82,7 @@ fn disk_ordered_against(member: u8, other: u64, is_later: bool) -> TempDir {
 }
 
 /// The returning disk's initial no-op may precede its registration, and is then either ignored or forgotten.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn member_can_write_after_its_previous_disk_returns() {
     let mut cluster = Cluster::started(3).await;
@@ -109,7 +109,7 @@ async fn member_can_write_after_its_previous_disk_returns() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn member_is_not_ready_while_its_proposals_are_not_applied() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -17,7 +17,7 @@ async fn keep_alive(running: &Running, session: SessionId) -> KeepaliveError {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn only_the_silent_session_expires_and_loses_its_ephemerals() {
     let cluster = Cluster::started(3).await;
     let silent = cluster.member(1).open_session(400).await;
@@ -40,7 +40,7 @@ async fn only_the_silent_session_expires_and_loses_its_ephemerals() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn keepalive_for_an_expired_session_fails() {
     let cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(300).await;
@@ -53,7 +53,7 @@ async fn keepalive_for_an_expired_session_fails() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn closing_a_large_session_completes_across_a_failover() {
     const PARTS: u32 = 16;
@@ -84,7 +84,7 @@ async fn closing_a_large_session_completes_across_a_failover() {
 /// The duration of a vote promise in these tests.
 const PROMISE: Duration = Duration::from_millis(40);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn keepalives_and_barriers_are_answered_only_with_a_quorum() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -117,7 +117,7 @@ async fn keepalives_and_barriers_are_answered_only_with_a_quorum() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn session_does_not_expire_during_a_total_network_outage() {
     let cluster = Cluster::started(3).await;
     // The session timeout is shorter than the time that members need to notice the lost quorum.
@@ -145,7 +145,7 @@ async fn session_does_not_expire_during_a_total_network_outage() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn new_leader_grants_every_session_its_full_timeout() {
     let mut cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -170,7 +170,7 @@ async fn new_leader_grants_every_session_its_full_timeout() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn empty_container_is_reaped() {
     let cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(40_000).await;

@@ -1,6 +1,7 @@
 //! Only writes wait for disks. The simulation's `disks` scenario has the same faults, but less load.
 
 use quorate_proto::peer;
+use quorate_testkit::failpoint::Blocked;
 
 use super::{held_disk::log_write, *};
 use crate::ensemble::{
@@ -12,30 +13,36 @@ use crate::ensemble::{
 
 const MIB: usize = 1 << 20;
 
-/// Pauses the log writes of some members until it is dropped.
-struct HungDisks(Vec<String>);
+/// Blocks the log writes of some members until the result is dropped.
+fn hang_disks(cluster: &Cluster, members: &[u8]) -> Vec<Blocked> {
+    members.iter().map(|member| Blocked::at(log_write(cluster, *member))).collect()
+}
 
-impl HungDisks {
-    fn of(cluster: &Cluster, members: &[u8]) -> Self {
+/// Delays each log write of some members until it is dropped.
+struct SlowDisks(Vec<String>);
+
+impl SlowDisks {
+    fn of(cluster: &Cluster, members: &[u8], delay: Duration) -> Self {
         let points: Vec<_> = members.iter().map(|member| log_write(cluster, *member)).collect();
-        points.iter().for_each(|point| fail::cfg(point, "pause").unwrap());
+        let action = format!("sleep({})", delay.as_millis());
+        points.iter().for_each(|point| fail::cfg(point, &action).unwrap());
         Self(points)
     }
 }
 
-impl Drop for HungDisks {
+impl Drop for SlowDisks {
     fn drop(&mut self) {
         self.0.iter().for_each(fail::remove);
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn follower_applies_entries_while_its_disk_lags() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
     let lagging = cluster.followers(leader)[0];
     let session = cluster.member(lagging).open_session(40_000).await;
-    let hung = HungDisks::of(&cluster, &[lagging]);
+    let hung = hang_disks(&cluster, &[lagging]);
 
     // Each write is an entry of its own, and there are more than openraft's own pipeline holds.
     for nth in 0..100 {
@@ -46,7 +53,7 @@ async fn follower_applies_entries_while_its_disk_lags() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn requested_transfer_waits_for_an_election_on_slow_disks() {
     let cluster = Cluster::started(3).await;
@@ -56,10 +63,8 @@ async fn requested_transfer_waits_for_an_election_on_slow_disks() {
     let transfer = &ensemble.voter().unwrap().hand_over;
     // A new ensemble still writes entries of its own. A target that is slow to store them is refused before any election.
     transfer.hold_until_matched(MemberId(target)).await.unwrap();
-    let slow = HungDisks([1, 2, 3].map(|member| log_write(&cluster, member)).into());
     // Two consecutive writes of a vote then take longer than the leader holds back proposals.
-    let delay = format!("sleep({})", (transfer.timing.contact_lost() * 5 / 4).as_millis());
-    slow.0.iter().for_each(|point| fail::cfg(point, &delay).unwrap());
+    let slow = SlowDisks::of(&cluster, &[1, 2, 3], transfer.timing.contact_lost() * 5 / 4);
 
     assert_eq!(ensemble.hand_over(Some(MemberId(target))).await, Ok(()));
 
@@ -67,13 +72,13 @@ async fn requested_transfer_waits_for_an_election_on_slow_disks() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
     let lagging = cluster.followers(leader)[0];
     let session = cluster.member(lagging).open_session(40_000).await;
-    let hung = HungDisks::of(&cluster, &[lagging]);
+    let hung = hang_disks(&cluster, &[lagging]);
     cluster.member(lagging).write(session, create("/a")).await;
     let raft = &cluster.member(lagging).ensemble.voter().unwrap().raft;
     let vote: Vote = raft.with_raft_state(|state| *state.vote_ref()).await.unwrap();
@@ -91,7 +96,7 @@ async fn heartbeat_is_answered_while_the_response_of_raft_waits_for_the_disk() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     let mut cluster = Cluster::new(3);
     // No member could be elected in this test.
@@ -103,11 +108,11 @@ async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     let log = leader.ensemble.parts.source.log();
 
     // The followers commit, so the leader keeps proposing until its own queue is full.
-    let hung_leader = HungDisks::of(&cluster, &[leader.status().leader.unwrap().0]);
+    let hung_leader = hang_disks(&cluster, &[leader.status().leader.unwrap().0]);
     while log.has_capacity() {
         leader.write(session, set("/big", MIB)).await;
     }
-    let hung_followers = HungDisks::of(&cluster, &cluster.followers(cluster.leader().await));
+    let hung_followers = hang_disks(&cluster, &cluster.followers(cluster.leader().await));
     let last = log.state().last;
     let write = leader.propose(session, create("/held"));
 
@@ -120,7 +125,7 @@ async fn leader_with_a_full_queue_renews_sessions_and_proposes_nothing() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn leader_with_a_hung_disk_hands_over_and_serves_again_when_its_disk_recovers() {
     let cluster = Cluster::started(3).await;
     let first = cluster.leader().await;
@@ -130,7 +135,7 @@ async fn leader_with_a_hung_disk_hands_over_and_serves_again_when_its_disk_recov
     cluster.member(nearly_full).ensemble.disk_space().set_nearly_full(true).unwrap();
     let session = member.open_session(40_000).await;
     let term = member.status().term;
-    let hung = HungDisks::of(&cluster, &[first]);
+    let hung = hang_disks(&cluster, &[first]);
     member.write(session, create("/before")).await;
 
     let has_successor = async || other.status().leader.is_some_and(|leader| leader.0 != first);
@@ -147,7 +152,7 @@ async fn leader_with_a_hung_disk_hands_over_and_serves_again_when_its_disk_recov
 }
 
 /// The followers commit eventually, and do not look stalled just after that. An election would outlast the leases.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn stalled_leader_stays_if_its_followers_are_almost_as_slow() {
     let cluster = Cluster::started(3).await;
@@ -155,11 +160,9 @@ async fn stalled_leader_stays_if_its_followers_are_almost_as_slow() {
     let leader = cluster.member(first);
     let session = leader.open_session(40_000).await;
     let term = leader.status().term;
-    let hung = HungDisks::of(&cluster, &[first]);
+    let hung = hang_disks(&cluster, &[first]);
     let followers = cluster.followers(first);
-    let slow = HungDisks(followers.iter().map(|member| log_write(&cluster, *member)).collect());
-    let delay = format!("sleep({})", (STALLED_AFTER * 6 / 5).as_millis());
-    slow.0.iter().for_each(|point| fail::cfg(point, &delay).unwrap());
+    let slow = SlowDisks::of(&cluster, &followers, STALLED_AFTER * 6 / 5);
 
     for nth in 0..3 {
         leader.write(session, create(&format!("/{nth}"))).await;
@@ -171,7 +174,7 @@ async fn stalled_leader_stays_if_its_followers_are_almost_as_slow() {
 }
 
 /// The followers have caught up, and look healthy, by the time that the leader's disk counts as stalled.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn stalled_leader_of_a_quiet_ensemble_stays_until_a_commit_is_prompt() {
     let cluster = Cluster::started(3).await;
@@ -180,10 +183,8 @@ async fn stalled_leader_of_a_quiet_ensemble_stays_until_a_commit_is_prompt() {
     let session = leader.open_session(40_000).await;
     let term = leader.status().term;
     let has_election = async || cluster.running().any(|(_, running)| running.status().term > term);
-    let slow = HungDisks(cluster.followers(first).iter().map(|member| log_write(&cluster, *member)).collect());
-    let delay = format!("sleep({})", (STALLED_AFTER / 2).as_millis());
-    slow.0.iter().for_each(|point| fail::cfg(point, &delay).unwrap());
-    let hung = HungDisks::of(&cluster, &[first]);
+    let slow = SlowDisks::of(&cluster, &cluster.followers(first), STALLED_AFTER / 2);
+    let hung = hang_disks(&cluster, &[first]);
 
     leader.write(session, create("/slow")).await;
     drop(slow);
@@ -198,7 +199,7 @@ async fn stalled_leader_of_a_quiet_ensemble_stays_until_a_commit_is_prompt() {
 }
 
 /// After a power loss, the member could otherwise accept a leader of an earlier term than its snapshot's.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn received_snapshot_is_stored_after_the_vote_of_its_sender() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;

@@ -39,14 +39,14 @@ async fn survives_the_leader(mut cluster: Cluster) {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn ensemble_starts_and_fails_over_if_connecting_takes_longer_than_the_election_timeout() {
     let faults = Faults { connect_delay: Duration::from_millis(700), ..Faults::default() };
     let (cluster, _network) = behind_proxies(Cluster::new(3), faults).await;
     survives_the_leader(cluster).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn long_round_trip_is_reported_and_allows_a_failover() {
     let cluster = Cluster { election_timeout_ms: 1_200, ..Cluster::new(3) };
     let faults = Faults { delay: Duration::from_millis(175), ..Faults::default() };
@@ -57,7 +57,7 @@ async fn long_round_trip_is_reported_and_allows_a_failover() {
     survives_the_leader(cluster).await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn leader_that_cannot_replicate_is_replaced() {
     let (cluster, network) = behind_proxies(Cluster::new(3), Faults::default()).await;
     let leader = cluster.leader().await;
@@ -73,7 +73,7 @@ async fn leader_that_cannot_replicate_is_replaced() {
 
 const LATE: Duration = Duration::from_millis(350);
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn leader_whose_round_trips_outlast_its_lease_is_replaced_each_time() {
     let mut cluster = Cluster { election_timeout_ms: 1_200, ..Cluster::new(3) };
@@ -107,7 +107,7 @@ async fn leader_whose_round_trips_outlast_its_lease_is_replaced_each_time() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 #[ignore = "second tier: long"]
 async fn leader_stays_if_all_round_trips_outlast_the_lease() {
     let cluster = Cluster { election_timeout_ms: 1_200, ..Cluster::new(3) };
@@ -124,7 +124,7 @@ async fn leader_stays_if_all_round_trips_outlast_the_lease() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn entry_that_takes_longer_than_a_rescue_to_transfer_is_committed() {
     let faults = Faults { pause_at: Some((VALUE, Duration::from_millis(100))), ..Faults::default() };
     let (cluster, _network) = behind_proxies(Cluster::new(3), faults).await;

@@ -39,7 +39,7 @@ async fn with_small_snapshots() -> (Cluster, SessionId) {
     (cluster, session)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn log_growth_triggers_snapshots_that_are_loaded_on_restart() {
     let (mut cluster, session) = with_small_snapshots().await;
@@ -59,7 +59,7 @@ async fn log_growth_triggers_snapshots_that_are_loaded_on_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn idle_member_writes_a_snapshot_below_the_size_threshold() {
     let (cluster, session) = with_small_snapshots().await;
 
@@ -73,7 +73,7 @@ async fn idle_member_writes_a_snapshot_below_the_size_threshold() {
 }
 
 /// On a nearly full disk, a snapshot of a small tree must free the space of a large log.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn nearly_full_disk_triggers_a_snapshot_and_purges_the_whole_log() {
     let mut cluster = Cluster::new(1);
@@ -93,7 +93,7 @@ async fn nearly_full_disk_triggers_a_snapshot_and_purges_the_whole_log() {
 }
 
 /// A new leader applies nothing until a majority has its first entry, so it must find the registrations in its log.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn disk_registered_after_the_last_snapshot_counts_after_a_restart() {
     let (mut cluster, session) = with_small_snapshots().await;
     write_bytes(cluster.member(1), session, 150_000).await;
@@ -121,7 +121,7 @@ async fn disk_registered_after_the_last_snapshot_counts_after_a_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn lagging_follower_installs_a_snapshot_and_resolves_pending_proposals() {
     let (mut cluster, session) = with_small_snapshots().await;
@@ -166,7 +166,7 @@ async fn writing_until(cluster: &Cluster, member: u8, session: SessionId, done: 
 }
 
 /// Entries that a snapshot covers are purged, so openraft must not select them for applying.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn follower_survives_repeated_snapshot_installs_under_load() {
     let (cluster, session) = with_small_snapshots().await;
@@ -189,7 +189,7 @@ async fn follower_survives_repeated_snapshot_installs_under_load() {
 }
 
 /// The leader must not keep resending the damaged file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn leader_replaces_a_damaged_snapshot_for_a_lagging_follower() {
     let (cluster, session) = with_small_snapshots().await;
@@ -209,7 +209,7 @@ async fn leader_replaces_a_damaged_snapshot_for_a_lagging_follower() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn snapshot_that_does_not_fit_on_the_disk_is_refused_before_it_is_written() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await;
@@ -232,7 +232,7 @@ async fn snapshot_that_does_not_fit_on_the_disk_is_refused_before_it_is_written(
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn on_demand_snapshot_reports_its_zxid_and_size() {
     let cluster = Cluster::started(1).await;
     let session = cluster.member(1).open_session(40_000).await;
@@ -247,7 +247,7 @@ async fn on_demand_snapshot_reports_its_zxid_and_size() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn snapshot_is_written_after_very_many_nodes_were_deleted() {
     let cluster = Cluster::started(1).await;
     let session = cluster.member(1).open_session(40_000).await;
@@ -264,7 +264,7 @@ async fn snapshot_is_written_after_very_many_nodes_were_deleted() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[quorate_testkit::test(worker_threads = 2)]
 async fn startup_falls_back_to_an_older_snapshot_if_the_newest_is_damaged() {
     let mut cluster = Cluster::started(1).await;
     let session = cluster.member(1).open_session(40_000).await;

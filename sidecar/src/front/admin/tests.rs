@@ -158,7 +158,7 @@ impl Served {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn readyz_reports_failed_checks_while_livez_stays_ok() {
     let served = served(0).await;
     assert_eq!(served.get_json("/readyz").await, (200, json!({"ok": true, "reasons": []})));
@@ -174,7 +174,7 @@ async fn readyz_reports_failed_checks_while_livez_stays_ok() {
     assert_eq!(served.get_json("/livez?verbose=1").await.1["checks"][0]["name"], "applier");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn status_has_the_fields_that_scripts_rely_on() {
     let served = served(6).await;
 
@@ -204,7 +204,7 @@ fn telemetry_version() -> &'static str {
     crate::telemetry::VERSION
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn metrics_are_prometheus_text() {
     let served = served(0).await;
 
@@ -215,7 +215,7 @@ async fn metrics_are_prometheus_text() {
     assert!(answer.contains("\nquorate_connections{door=\"admin\"} 1\n"), "{answer}");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn session_list_is_paginated() {
     let served = served(5).await;
 
@@ -232,7 +232,7 @@ async fn session_list_is_paginated() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn unknown_paths_and_write_methods_are_rejected() {
     let served = served(0).await;
 
@@ -246,7 +246,7 @@ async fn unknown_paths_and_write_methods_are_rejected() {
 }
 
 /// Guards against DNS rebinding: any site can point its host name at its visitor's machine.
-#[tokio::test]
+#[quorate_testkit::test]
 async fn browser_scripts_are_served_only_for_local_host_names() {
     let served = served(0).await;
     let ask = async |host: &str, mode: &str| {
@@ -270,7 +270,7 @@ async fn browser_scripts_are_served_only_for_local_host_names() {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn malformed_and_oversized_headers_are_rejected() {
     let served = served(0).await;
 
@@ -320,7 +320,7 @@ async fn active_connection_is_closed_at_its_maximum_age() {
     assert!(began.elapsed() <= limits::ADMIN_CONNECTION_AGE_MAX + limits::ADMIN_CLOSE_GRACE + Duration::from_secs(1));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn stopping_the_listener_closes_its_connections_and_task() {
     let served = served(0).await;
     let mut idle = TcpStream::connect(served.address).await.unwrap();

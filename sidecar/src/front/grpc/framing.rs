@@ -223,7 +223,7 @@ mod tests {
         FrameReader::new(Body::new(axum::body::Body::from_stream(stream::iter(chunks))), budget.clone())
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn frames_are_read_across_any_chunk_boundary() {
         let frames = [frame(3), ClientFrame::default(), frame(20)];
         for chunk_bytes in 1..50 {
@@ -235,7 +235,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn only_large_frames_wait_for_memory() {
         let budget = ReceiveBudget::new(WINDOW_BYTES);
         let stream = |name_bytes| reader(&[frame(name_bytes)], 1000, &budget);

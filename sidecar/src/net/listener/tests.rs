@@ -25,7 +25,7 @@ fn bounds(connections_max: usize, connections_per_address_max: usize) -> Listene
     ListenerLimits { connections_max, connections_per_address_max }
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn port_in_use_error_names_the_address() {
     let (taken, metrics) = listener(bounds(1, 0)).await;
     let address = Address::loopback(taken.address().port());
@@ -36,7 +36,7 @@ async fn port_in_use_error_names_the_address() {
     assert_eq!(again.unwrap_err().to_string(), message);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs TIME_WAIT")]
 async fn listener_can_rebind_its_port_immediately() {
     let (mut first, metrics) = listener(bounds(4, 0)).await;
     let address = Address::loopback(first.address().port());
@@ -51,7 +51,7 @@ async fn listener_can_rebind_its_port_immediately() {
     drop(client);
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "needs IPv6")]
 #[ignore = "second tier: needs IPv6"]
 async fn dual_stack_listener_reports_ipv4_peers_as_ipv4() {
     let metrics = Metrics::new(MemberId(1)).connections.of("client");
@@ -63,7 +63,7 @@ async fn dual_stack_listener_reports_ipv4_peers_as_ipv4() {
     assert_eq!(connection.peer(), client.local_addr().unwrap());
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn full_listener_closes_new_connections_and_counts_them() {
     let (mut listener, metrics) = listener(bounds(1, 0)).await;
     let address = listener.address();
@@ -94,7 +94,7 @@ async fn full_listener_closes_new_connections_and_counts_them() {
     timeout(WITHIN, listener.accept()).await.expect("a slot is free again");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn newest_overflow_connection_evicts_the_oldest() {
     let (listener, _metrics) = listener(bounds(1, 0)).await;
     let overflow_max = 4;
@@ -120,7 +120,7 @@ async fn newest_overflow_connection_evicts_the_oldest() {
     assert_eq!(leaves.await.unwrap(), Err(io::ErrorKind::ConnectionAborted));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn authenticated_connection_is_not_evicted() {
     let (listener, _metrics) = listener(bounds(4, 0)).await;
     let mut listener = listener.with_authentication();
@@ -149,7 +149,7 @@ async fn authenticated_connection_is_not_evicted() {
     assert_eq!(occupancy.connections(), 0);
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn per_address_connection_limit_is_enforced() {
     let (mut listener, metrics) = listener(bounds(8, 1)).await;
     let address = listener.address();
@@ -171,7 +171,7 @@ async fn per_address_connection_limit_is_enforced() {
     timeout(WITHIN, listener.accept()).await.expect("the address is below its limit again");
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn connection_times_out_without_a_complete_http2_preface() {
     let (mut listener, metrics) = listener(bounds(1, 0)).await;
     let mut silent = TcpStream::connect(listener.address()).await.unwrap();
@@ -186,7 +186,7 @@ async fn connection_times_out_without_a_complete_http2_preface() {
     drop((first, metrics));
 }
 
-#[tokio::test]
+#[quorate_testkit::test]
 async fn connection_may_idle_after_its_preface() {
     let (mut listener, _metrics) = listener(bounds(1, 0)).await;
     let mut client = TcpStream::connect(listener.address()).await.unwrap();

@@ -118,7 +118,7 @@ fn in_use() -> io::Error {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn stale_socket_is_replaced_with_the_given_mode_and_removed_on_drop() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("client.sock");
@@ -133,7 +133,7 @@ mod tests {
         SocketFile::bind(&path, 0o660).await.unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn unusable_paths_are_rejected_and_nothing_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);

@@ -155,7 +155,7 @@ mod tests {
         (child, pidfd)
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test(real_time = "starts a child process")]
     async fn closed_connection_is_no_proof_until_the_process_exits() {
         let (mut child, pidfd) = spawn();
         let (client, server) = connect(pidfd, &Arc::new(Semaphore::new(1))).await;
@@ -169,7 +169,7 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(30), process.exited()).await.unwrap();
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test(real_time = "starts a child process")]
     async fn exit_is_no_proof_if_another_process_has_inherited_the_connection() {
         let (mut child, pidfd) = spawn();
         let (_inherited, server) = connect(pidfd, &Arc::new(Semaphore::new(1))).await;
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(process.exited().now_or_never(), None);
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test(real_time = "starts a child process")]
     async fn only_pidfds_within_the_limit_identify_a_process() {
         let (mut child, pidfd) = spawn();
         let permits = Arc::new(Semaphore::new(1));

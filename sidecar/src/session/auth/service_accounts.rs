@@ -263,7 +263,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn start_uses_the_saved_keys() {
         let cluster = Signer::new();
         let file = file("['shop:*']");

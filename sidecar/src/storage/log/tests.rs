@@ -17,6 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quorate_testkit::failpoint::Blocked;
 use tokio::sync::oneshot;
 
 use super::*;
@@ -99,8 +100,7 @@ fn appended_entries_can_be_read_before_they_are_flushed() {
     let dir = tempfile::tempdir().unwrap();
     let (options, flushes) = counted(options());
     let log = open(dir.path(), options).unwrap();
-    let before_write = point("log-before-write", dir.path());
-    fail::cfg(&before_write, "pause").unwrap();
+    let hung = Blocked::at(point("log-before-write", dir.path()));
 
     run(async {
         log.append(entries(1, 1..=3), |_| {}).await.unwrap();
@@ -109,7 +109,7 @@ fn appended_entries_can_be_read_before_they_are_flushed() {
         assert_eq!(log.state().last, Some(id(1, 3)));
     });
     assert_eq!(flushes.load(Ordering::Relaxed), 0);
-    fail::remove(before_write);
+    drop(hung);
 }
 
 #[test]
@@ -291,8 +291,7 @@ fn appends_queued_during_a_flush_share_the_next_flush() {
     let dir = tempfile::tempdir().unwrap();
     let (options, flushes) = counted(LogOptions { sync: true, ..options() });
     let log = open(dir.path(), options).unwrap();
-    let before_sync = point("log-before-write", dir.path());
-    fail::cfg(&before_sync, "pause").unwrap();
+    let hung = Blocked::at(point("log-before-write", dir.path()));
 
     run(async {
         let (done, first) = oneshot::channel();
@@ -307,7 +306,7 @@ fn appends_queued_during_a_flush_share_the_next_flush() {
             log.append(entries(1, index..=index), |result| done.send(result).unwrap()).await.unwrap();
             waiting.push(acknowledged);
         }
-        fail::remove(&before_sync);
+        drop(hung);
         first.await.unwrap().unwrap();
         for acknowledged in waiting {
             acknowledged.await.unwrap().unwrap();
@@ -342,8 +341,7 @@ fn callbacks_run_in_request_order() {
 fn full_queue_makes_senders_wait_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LogOptions { queue_bytes: 2000, ..options() }).unwrap();
-    let before_write = point("log-before-write", dir.path());
-    fail::cfg(&before_write, "pause").unwrap();
+    let hung = Blocked::at(point("log-before-write", dir.path()));
 
     run(async {
         let mut index = 0;
@@ -358,7 +356,7 @@ fn full_queue_makes_senders_wait_and_loses_nothing() {
         };
         assert_eq!(log.state().last, Some(id(1, index - 1)), "a blocked append must not be visible");
 
-        fail::remove(&before_write);
+        drop(hung);
         blocked.await.unwrap();
 
         assert_eq!(log.state().last, Some(id(1, index)));
@@ -369,9 +367,8 @@ fn full_queue_makes_senders_wait_and_loses_nothing() {
 fn pending_write_has_an_age_until_the_disk_completes_it() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), options()).unwrap();
-    let before_write = point("log-before-write", dir.path());
     assert_eq!(log.pending_write_age(), Duration::ZERO);
-    fail::cfg(&before_write, "pause").unwrap();
+    let hung = Blocked::at(point("log-before-write", dir.path()));
 
     log.append_now(entries(1, 1..=1), drop).unwrap();
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
@@ -379,7 +376,7 @@ fn pending_write_has_an_age_until_the_disk_completes_it() {
         assert!(std::time::Instant::now() < deadline, "the write has no age");
         std::thread::park_timeout(Duration::from_millis(1));
     }
-    fail::remove(&before_write);
+    drop(hung);
     run(log.close());
 
     assert_eq!(log.pending_write_age(), Duration::ZERO);
@@ -486,8 +483,7 @@ fn close_flushes_queued_requests_and_rejects_new_ones() {
 fn abandoned_log_fails_the_callbacks_of_queued_requests() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), options()).unwrap();
-    let before_write = point("log-before-write", dir.path());
-    fail::cfg(&before_write, "pause").unwrap();
+    let hung = Blocked::at(point("log-before-write", dir.path()));
     let (completed, results) = mpsc::channel();
 
     run(async {
@@ -501,7 +497,7 @@ fn abandoned_log_fails_the_callbacks_of_queued_requests() {
         }
         let mut abandoned = Box::pin(log.abandon());
         assert!(futures_util::poll!(&mut abandoned).is_pending());
-        fail::remove(&before_write);
+        drop(hung);
         abandoned.await;
     });
 

@@ -18,11 +18,8 @@ use std::{
 
 use futures_util::future::{TryFutureExt as _, join_all};
 use hyper::Method;
-use quorate_sidecar::{
-    Address,
-    testing::{TestEnsemble, free_port},
-};
-use quorate_testkit::peers;
+use quorate_sidecar::{Address, testing::free_port};
+use quorate_testkit::{peers, timeouts};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
@@ -59,12 +56,12 @@ impl Server {
     }
 }
 
-#[tokio::test]
+#[quorate_testkit::test(real_time = "starts a child process")]
 #[ignore = "second tier: needs Consul"]
 async fn seeded_sequences_have_the_same_effects_as_in_consul() {
     let peer = peers::find(peers::CONSUL);
     let (_process, consul) = start_consul(&peer).await;
-    let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
+    let builder = timeouts::ensemble(1);
     let harness = Harness::with(builder, |_, settings| settings.dns.addr = Some(Address::loopback(0))).await;
     let mut quorate = Server { http: harness.http(1), dns: Dns(harness.address(1, "dns")), default_address: None };
     quorate.put("service/register", &json!({"Name": "host"})).await;
