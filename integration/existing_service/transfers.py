@@ -33,6 +33,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target/outside")).resolve()
 PORT_BASE = int(os.environ.get("PORT_BASE", "27000"))
 PORTS = [PORT_BASE + 900 + replica for replica in range(3)]
+DEFAULT_SIGNALS_PORT = PORTS[-1] + 1
 ACCOUNTS = 6
 BALANCE = 1_000_000
 CALLERS = 6
@@ -49,6 +50,20 @@ debug = false
 debug-assertions = false
 incremental = false
 
+"""
+
+# Commits each account separately, so that a transfer which is cut off changes the total.
+TRANSFER_IN_STEPS = """async fn transfer(locks: &Locks, pool: &PgPool, from: i64, to: i64, amount: i64) -> Result<(), ApiError> {
+    let pool = pool.clone();
+    locks.run(Keys::all([from, to]), move |_lock| async move {
+        for (id, amount) in [(from, -amount), (to, amount)] {
+            let mut transaction = pool.begin().await?;
+            add(&mut transaction, id, amount).await?;
+            transaction.commit().await?;
+        }
+        Ok(())
+    }).await
+}
 """
 
 # Slows a commit down for each updated row, so that a fault can hit it in flight.
@@ -141,6 +156,14 @@ def balances() -> list[int]:
     return [int(row) for row in sql("SELECT balance FROM accounts ORDER BY id").split()]
 
 
+def with_default_signals(service: str) -> str:
+    """Leaves SIGTERM to actix-web, which drops its workers without waiting for the `App`."""
+    service, transfers = re.subn(r"async fn transfer\(.*?\n}\n", TRANSFER_IN_STEPS, service, flags=re.DOTALL)
+    service, servers = re.subn(re.escape(".disable_signals().shutdown_signal(app.stopping())"), "", service)
+    assert transfers == servers == 1, "the guide's service has changed"
+    return service
+
+
 def build(guide: str, directory: Path) -> None:
     dependencies = re.findall(r"```toml\n(.*?)```", guide, re.DOTALL)[0]
     service, worker, *_ = re.findall(r"```rust\S*\n(.*?)```", guide, re.DOTALL)
@@ -148,6 +171,7 @@ def build(guide: str, directory: Path) -> None:
     shutil.copy(ROOT / "Cargo.lock", directory)
     (directory / "src/bin").mkdir(parents=True)
     (directory / "src/bin/bank.rs").write_text(service)
+    (directory / "src/bin/default_signals.rs").write_text(with_default_signals(service))
     (directory / "src/bin/auditor.rs").write_text(worker)
     subprocess.run(["cargo", "build", "--quiet", "--target-dir", TARGET], cwd=directory, check=True)
 
@@ -187,6 +211,19 @@ def test_fault_during_commit(name: str, port: int, fault: Callable[[], None] = l
     assert total == ACCOUNTS * BALANCE, "the lock passed on while a commit was in flight"
 
 
+def test_default_signals(replica: Process) -> None:
+    """The caller has disconnected, so actix-web has no request to wait for."""
+    wait_until("the probe", lambda: request(DEFAULT_SIGNALS_PORT, "GET", "/readyz") == 200)
+    sql(DELAY.format(seconds=2))
+    before = balances()
+    with abandoned_request(DEFAULT_SIGNALS_PORT, "/transfers/1/2/100"):
+        wait_until("the first commit", lambda: bool(sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")))
+    replica.stop(within=40)
+    after = balances()
+    print(f"SIGTERM with actix-web's default signals: total {sum(after)}", flush=True)
+    assert after[:2] == [before[0] - 100, before[1] + 100], "the transfer was cut off"
+
+
 def test_worker(worker: Process) -> None:
     rounds = worker.log.read_text().count("auditing account")
     wait_until("another round of the worker", lambda: worker.log.read_text().count("auditing account") > rounds)
@@ -215,6 +252,8 @@ def main(quorate: str, guide: str = f"{ROOT}/docs/guides/without-the-starter.md"
         test_worker(worker)
         test_fault_during_commit("kill -9", PORTS[0], replicas[0].kill)
         test_fault_during_commit("disconnect", PORTS[1])
+        listen = f"127.0.0.1:{DEFAULT_SIGNALS_PORT}"
+        test_default_signals(start("default-signals", f"{TARGET}/debug/default_signals", LISTEN=listen, **environment))
 
 
 if __name__ == "__main__":

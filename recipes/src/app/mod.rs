@@ -63,27 +63,36 @@
 //!
 //! SIGTERM or SIGINT (Ctrl-C) starts a graceful shutdown, and on Windows so does Ctrl-Break:
 //!
-//! 1. The service becomes not ready and out of service, and [`Running::leaving`] is cancelled.
-//! 2. It keeps serving for [`App::drain_for`], because callers need time to notice.
-//! 3. [`Running::stopping`] completes. The server stops accepting requests and has [`App::stop_within`] to finish those
-//!    in flight. If its workers have runtimes of their own, as in actix-web, that time is first spent waiting for
-//!    the work that they have started under a lock or a role. Work that they start from then on moves to a separate
-//!    runtime, which outlasts them, and delays this step by at most two thirds of the time.
-//! 4. The instance is deregistered and the client is closed, within nine seconds in total. If several `App`s share
-//!    a client, the last one closes it.
+//! | Phase | What happens | What it waits for | Time limit |
+//! |---|---|---|---|
+//! | 1. Drain | The service becomes not ready and out of service, and [`Running::leaving`] is cancelled. | Callers, who need time to notice | [`App::drain_for`] |
+//! | 2. Other runtimes | The server keeps serving. | [Work from other runtimes](#work-from-other-runtimes), and the tasks that hold its guards | [`App::stop_within`], or two thirds of it for work that starts after the drain |
+//! | 3. Requests | [`Running::stopping`] completes, and the server stops accepting requests. | Requests in flight, and background work | The rest of `stop_within` |
+//! | 4. Deregistration | The instance is deregistered once the server has stopped. | The ensemble | 5 s |
+//! | 5. Outlasting work | Alongside phase 4, work that [outlasts the requests](Running::outlasting_requests) is asked to stop. | That work, if there is any | Another `stop_within` |
+//! | 6. Locked work | New calls of [`Locks::run`](crate::Locks::run) fail. | Its started work, even if the caller has disconnected | The rest of the last `stop_within` |
+//! | 7. Close | The remaining work is aborted, and the client is closed. | The release of the locks and the session | 4 s, plus the [release delay](crate::Locks::release_delay) of aborted work |
 //!
-//! With the defaults, this takes at most 29 seconds, and Kubernetes allows 30. Work that is dropped at the deadline adds
-//! its [release delay](crate::Locks::release_delay). A second signal exits the process immediately.
+//! With the defaults, and without outlasting or aborted work, this takes at most 29 seconds. Kubernetes allows 30. A second
+//! signal exits the process immediately.
 //!
-//! Run jobs and other background work with [`Running::spawn`], and elections with [`Running::spawn_while_ready`]. The work
-//! is asked to stop in the first step, and is awaited like a request in flight. So is the work of
-//! [`Locks::run`](crate::Locks::run) whose caller has disconnected. Work that the handlers depend on can
-//! [stop after them](Running::outlasting_requests), which adds up to [`App::stop_within`] to the shutdown.
+//! Once the server has returned, phases 1 and 2 no longer wait. If several `App`s share a client, only the last one runs
+//! phases 6 and 7, and the others wait for the locked work on their own runtime.
 //!
-//! A server such as actix-web drops the runtimes of its workers when it stops, along with their tasks and connections.
-//! The third step therefore also waits for the tasks that hold the guard of their work. A runtime that stops without
-//! waiting for `App` drops the work on it, which is logged. That happens if actix-web handles signals itself, or if a
-//! temporary runtime is dropped after its caller has timed out.
+//! Run jobs and other background work with [`Running::spawn`], and elections with [`Running::spawn_while_ready`]. That work
+//! is asked to stop in phase 1.
+//!
+//! # Work from other runtimes
+//!
+//! The workers of actix-web have runtimes of their own, and synchronous code often creates a temporary one. While an `App`
+//! is running, [`Locks::run`](crate::Locks::run) and [`Roles`] move the work of such callers to a runtime of this crate,
+//! whose threads are named `quorate-work`. The work, the tasks that it spawns and the connections that it opens
+//! therefore outlive the caller's runtime. A runtime that was [passed to the client](quorate::ClientBuilder::runtime) takes
+//! precedence.
+//!
+//! Timers and connections that were created outside the work still stop with their runtime, and so does the work of
+//! [`Locks::run_in_place`](crate::Locks::run_in_place). Phase 2 protects them, unless the server handles signals itself, as
+//! actix-web does by default.
 //!
 //! # Equivalents of the settings of the starter
 //!

@@ -93,6 +93,9 @@ impl Running {
     }
 
     /// Completes when the server should stop accepting requests and finish those in flight.
+    ///
+    /// Work under a lock or a role must not wait for this, because the [shutdown](super#shutdown) can wait for that work
+    /// first, until its time limit. Such work should wait for [`Running::leaving`] instead.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         self.stopping.clone().cancelled_owned()
     }

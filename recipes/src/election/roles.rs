@@ -162,9 +162,10 @@ impl Roles {
     /// Runs `work` if this process is the leader with this role. Call it before a request has any other effect, because a
     /// refusal makes the caller send the request again.
     ///
-    /// The work is a task, which finishes even if the caller disconnects. It is dropped if the leadership is lost, or if the
-    /// caller's runtime shuts down. A handover waits for it as long as the shutdown of an [`App`](crate::App) waits for any
-    /// request, and at least for the election's grace period. The leader task is asked to stop when the handover starts.
+    /// The work is a task, which finishes even if the caller disconnects. It runs on the same runtime as the work of
+    /// [`Locks::run`](crate::Locks::run) would, and is dropped if the leadership is lost. A handover waits for it as long as
+    /// the shutdown of an [`App`](crate::App) waits for any request, and at least for the election's grace period. The leader
+    /// task is asked to stop when the handover starts.
     ///
     /// # Errors
     /// Returns the error of the work, or a [`RoleError`].

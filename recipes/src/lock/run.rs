@@ -194,9 +194,10 @@ impl Locks {
     /// After work that returns `Ok`, the next waiter usually starts immediately if it uses the same client. Short work can
     /// return `Ok` before it has noticed an eviction.
     ///
-    /// The work inherits the caller's span, but not its task-local values. It runs on the caller's runtime, which must
-    /// outlive it. An [`App`](crate::App) [ensures that](crate::app#shutdown) for the workers of its server. A single-threaded
-    /// runtime runs the work only during `block_on`. If that returns early, the work pauses and keeps its lock.
+    /// The work inherits the caller's span, but not its task-local values. Under an [`App`](crate::App), it
+    /// [outlives the caller's runtime](crate::app#work-from-other-runtimes). Otherwise it runs on that runtime, which must
+    /// outlive it. A single-threaded one runs the work only during `block_on`. If that returns early, the work pauses and
+    /// keeps its lock.
     ///
     /// Work can call `run` for another key. Take the keys in the [same order](crate::lock_all) everywhere, or two
     /// requests wait for each other until one is [busy](LockError::Busy). If you know the keys in advance, use

@@ -1,8 +1,8 @@
 //! The running [`App`](crate::App)s of a client, and the work that requests have started on each runtime.
 //!
-//! Work runs on the runtime of its caller. A server such as actix-web drops the runtimes of its workers when it stops, so
-//! an `App` first waits for their work. Work that starts from then on moves to a runtime that outlasts them. It cannot use
-//! the runtime of the `App`, which may be blocked by its caller, or that of the client, whose heartbeats it could block.
+//! A caller's runtime may be dropped or left idle at any time, unless an `App` runs on it. Work from any other runtime
+//! therefore moves to one that lasts as long as the client. It may still use the timers and connections of its caller's
+//! runtime, so an `App` waits for it before it stops the server. `docs/decisions/0031-supervision.md` has the alternatives.
 
 use std::{
     future::poll_fn,
@@ -49,7 +49,7 @@ pub(crate) struct TrackedWork {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Placement {
     Caller,
-    /// The caller's runtime is about to be dropped.
+    /// An `App` is running, but not on the caller's runtime.
     Moved,
 }
 
@@ -76,7 +76,7 @@ impl Apps {
 
     /// Tracks work that starts on the current runtime.
     pub(crate) fn track(&self) -> TrackedWork {
-        let mut work = TrackedWork { tokens: Vec::new(), placement: Placement::Caller };
+        let mut tokens = Vec::new();
         let apps: Vec<_> = self.running.lock().iter().filter_map(Weak::upgrade).collect();
         let is_own = |app: &Arc<AppWork>| !Handle::try_current().is_ok_and(|current| current.id() != app.runtime);
         let is_worker = !apps.iter().any(is_own);
@@ -85,11 +85,11 @@ impl Apps {
             let mut token = if is_worker { app.of_workers.token() } else { app.own.token() };
             if is_worker && app.of_workers.is_closed() {
                 token = app.late.token();
-                work.placement = Placement::Moved;
             }
-            work.tokens.push(token);
+            tokens.push(token);
         }
-        work
+        let placement = if is_worker && !apps.is_empty() { Placement::Moved } else { Placement::Caller };
+        TrackedWork { tokens, placement }
     }
 
     /// Enters the runtime on which [`Client::spawn`](quorate::Client::spawn) should start work with this placement.
@@ -127,7 +127,7 @@ impl Placement {
 fn start_runtime() -> Option<Runtime> {
     let started = Builder::new_multi_thread().thread_name("quorate-work").enable_all().build();
     if let Err(error) = &started {
-        tracing::warn!(%error, "failed to start a runtime for work during the shutdown; it stays on its caller's runtime");
+        tracing::warn!(%error, "failed to start a runtime for work under locks and roles; it stops with its caller's runtime");
     }
     started.ok()
 }

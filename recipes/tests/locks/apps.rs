@@ -48,13 +48,20 @@ async fn work_runs_on_the_runtime_of_its_caller() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
     let locks = locks(&client);
-    let worker = async move {
-        let used = locks.run(1, async |_| anyhow::Ok(Handle::current().id())).await.unwrap();
-        assert_eq!(used, Handle::current().id());
+    let stays = async |locks: Locks| {
+        locks.run(1, async |_| anyhow::Ok(Handle::current().id())).await.unwrap() == Handle::current().id()
+    };
+    let stays_on_worker = || {
+        let call = stays(locks.clone());
+        spawn_blocking(|| worker_runtime().block_on(call))
+    };
+    let serve = async |_| {
+        assert!(stays(locks.clone()).await, "on the runtime of the App");
+        assert!(!stays_on_worker().await?, "under an App, only work from another runtime moves");
+        anyhow::Ok(())
     };
 
-    let serve = |_| spawn_blocking(|| worker_runtime().block_on(worker));
-
+    assert!(stays_on_worker().await.unwrap(), "without an App");
     app(&client, &CancellationToken::new()).run(serve).await.unwrap();
 }
 
