@@ -21,6 +21,7 @@ use crate::{
     connection::{
         cleanup,
         core::Core,
+        delayed_releases::RELEASE_DELAY_DEFAULT,
         link::{self, Credential, LinkOptions},
         outbox::Outbox,
         saved::SavedSession,
@@ -111,7 +112,7 @@ pub struct ClientBuilder {
     /// As for `follow_members`.
     pub(crate) crash_detection: Result<bool, String>,
     /// As for `follow_members`.
-    pub(crate) crash_delay: Result<Duration, String>,
+    pub(crate) crash_delay: Option<Result<Duration, String>>,
     connect_timeout: Duration,
     request_timeout: Duration,
     close_timeout: Duration,
@@ -193,7 +194,7 @@ impl ClientBuilder {
             follow_members: Ok(false),
             session_timeout: Ok(Duration::from_secs(10)),
             crash_detection: Ok(true),
-            crash_delay: Ok(Duration::ZERO),
+            crash_delay: None,
             connect_timeout: Duration::from_secs(3),
             request_timeout: Duration::from_secs(30),
             close_timeout: Duration::from_secs(5),
@@ -315,8 +316,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets whether the session expires as soon as this process exits, instead of after the session timeout. Defaults
-    /// to `true`.
+    /// Sets whether the session expires [shortly after](ClientBuilder::crash_delay) this process exits, instead of after
+    /// the session timeout. Defaults to `true`.
     ///
     /// This works on Linux, while the client is connected directly to a `unix://` endpoint. Disable it if work that
     /// relies on the session's locks or nodes can outlive this process, for example in a child process.
@@ -344,10 +345,11 @@ impl ClientBuilder {
     }
 
     /// Sets how long the session outlives this process with [crash detection](ClientBuilder::crash_detection). Defaults
-    /// to zero, and must be less than the session timeout.
+    /// to 500 ms. A delay that you set must be less than the session timeout.
     ///
     /// A request that this process sent just before it died may still be running at another system. If that system does
-    /// not check fencing tokens, set a delay that exceeds its timeout for such a request.
+    /// not check fencing tokens, the delay should exceed its timeout for such a request. If it does, you can set zero.
+    /// The delay applies to everything that the session owns, including registrations.
     ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
@@ -356,7 +358,7 @@ impl ClientBuilder {
     /// # Ok(()) }
     /// ```
     pub fn crash_delay(mut self, delay: Duration) -> Self {
-        self.crash_delay = Ok(delay);
+        self.crash_delay = Some(Ok(delay));
         self
     }
 
@@ -552,7 +554,7 @@ impl ClientBuilder {
         let follow_members = self.follow_members.map_err(|message| Error::Config { message })?;
         let session_timeout = self.session_timeout.map_err(|message| Error::Config { message })?;
         let crash_detection = self.crash_detection.map_err(|message| Error::Config { message })?;
-        let crash_delay = self.crash_delay.map_err(|message| Error::Config { message })?;
+        let crash_delay = self.crash_delay.transpose().map_err(|message| Error::Config { message })?;
         let has_connector = self.connector.is_some();
         let endpoints = match self.connector {
             Some(connector) => Endpoints::with_connector(connector),
@@ -563,7 +565,8 @@ impl ClientBuilder {
                 "session_timeout is {session_timeout:?}, but must be between 10 ms and 49 days"
             )));
         }
-        if crash_delay >= session_timeout {
+        // The default is always valid, because the timeout still expires the session.
+        if let Some(crash_delay) = crash_delay.filter(|delay| *delay >= session_timeout) {
             return Err(config(&format!(
                 "crash_delay is {crash_delay:?}, but must be less than the session timeout of {session_timeout:?}"
             )));
@@ -618,7 +621,7 @@ impl ClientBuilder {
         let options = LinkOptions {
             session_timeout,
             connect_timeout: self.connect_timeout,
-            crash_delay,
+            crash_delay: crash_delay.unwrap_or(RELEASE_DELAY_DEFAULT),
             credentials: self.credentials,
             client_name: self.client_name.unwrap_or_else(default_name),
             single_session: self.single_session,

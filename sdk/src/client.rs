@@ -44,7 +44,7 @@ const TLS_PATIENCE: Duration = Duration::from_secs(5);
 /// guard or registration does the same and waits for it, so a program can simply return from `main`. The wait usually
 /// takes a few milliseconds. It is limited to 200 ms while the client is disconnected, and to two seconds otherwise. In
 /// async code, the drop blocks its thread for at most 200 ms, and runtime shutdown waits for the remainder. If work under
-/// a lock has just been interrupted, a connected client also waits for its `Locks::release_delay`.
+/// a lock or leadership has just been interrupted, a connected client also waits for its `release_delay`.
 ///
 /// A client that is never dropped, such as one in a `static` or one alive during [`std::process::exit`], is not closed.
 /// Its session expires after the session timeout.
@@ -264,7 +264,7 @@ impl Client {
     ///
     /// Work under a lock that is still running by then is dropped. If it cannot be, because it blocks a thread, the
     /// client keeps its session and that lock, and closes in the background when the work has finished. The
-    /// `Locks::release_delay` of dropped work is added to `within`.
+    /// `release_delay` of dropped work is added to `within`.
     ///
     /// # Errors
     ///
@@ -284,7 +284,7 @@ impl Client {
     /// To the ensemble, this looks like a crash: locks, registrations and other ephemeral nodes remain until the
     /// session times out. Use it when another process takes them over, so that they do not disappear in between. Call
     /// it before dropping the guards, which would otherwise delete their nodes. With
-    /// [crash detection](crate::ClientBuilder::crash_detection), they remain only until this process exits.
+    /// [crash detection](crate::ClientBuilder::crash_detection), they expire shortly after this process exits.
     ///
     /// All clones are closed, and [`Client::shutdown_token`] is cancelled. Holders observe
     /// [`LostReason::ClientClosed`](crate::LostReason::ClientClosed). Pending and later calls fail, and a write that

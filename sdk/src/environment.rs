@@ -19,7 +19,7 @@ impl Client {
     /// | `QUORATE_FOLLOW_MEMBERS` | [`ClientBuilder::follow_members`]: `true`, `false`, `1` or `0` | `false` |
     /// | `QUORATE_SESSION_TIMEOUT` | [`ClientBuilder::session_timeout`]: `6s`, `PT6S` or a number of milliseconds | `10s` |
     /// | `QUORATE_CRASH_DETECTION` | [`ClientBuilder::crash_detection`] | `true` |
-    /// | `QUORATE_CRASH_DELAY` | [`ClientBuilder::crash_delay`] | `0s` |
+    /// | `QUORATE_CRASH_DELAY` | [`ClientBuilder::crash_delay`] | `500ms` |
     /// | `QUORATE_NAMESPACE` | [`ClientBuilder::namespace`] | none |
     /// | `QUORATE_CLIENT_NAME` | [`ClientBuilder::client_name`] | the program name and process ID |
     /// | `QUORATE_AUTH` | [`ClientBuilder::auth`] with the `digest` scheme, as `USER:PASSWORD` | none |
@@ -62,7 +62,7 @@ pub fn set_up(variable: impl Fn(&str) -> Option<String>) -> ClientBuilder {
     builder.follow_members = switch("QUORATE_FOLLOW_MEMBERS").unwrap_or(builder.follow_members);
     builder.session_timeout = duration("QUORATE_SESSION_TIMEOUT").unwrap_or(builder.session_timeout);
     builder.crash_detection = switch("QUORATE_CRASH_DETECTION").unwrap_or(builder.crash_detection);
-    builder.crash_delay = duration("QUORATE_CRASH_DELAY").unwrap_or(builder.crash_delay);
+    builder.crash_delay = duration("QUORATE_CRASH_DELAY").or(builder.crash_delay);
     if let Some(namespace) = set("QUORATE_NAMESPACE") {
         builder = builder.namespace(namespace);
     }

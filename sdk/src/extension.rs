@@ -6,7 +6,7 @@ use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Acl, ClientBuilder, ReleaseOnDrop,
+    Acl, ClientBuilder,
     client::Client,
     connection::{deferred::Deferred, janitor::Deletions, saved::SavedSession},
 };
@@ -53,9 +53,9 @@ pub fn track_deletions(client: &Client, deletions: &Deletions) -> Client {
     client
 }
 
-/// Sends a release after `delay`. Closing the client waits for that.
-pub fn delay_release(client: &Client, delay: Duration, release: ReleaseOnDrop) {
-    client.core.delayed_releases.add(&client.core.runtime, delay, release);
+/// Drops `release` after `delay`, in the returned task. Closing the client waits for that.
+pub fn delay_release(client: &Client, delay: Duration, release: impl Send + 'static) -> JoinHandle<()> {
+    client.core.delayed_releases.add(&client.core.runtime, delay, release)
 }
 
 /// Calls `spawn` within 10 ms, unless the result has been dropped by then. Dropping it later aborts the task.

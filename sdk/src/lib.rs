@@ -147,6 +147,7 @@ pub mod internal {
         action::audited,
         connection::{
             deferred::Deferred,
+            delayed_releases::RELEASE_DELAY_DEFAULT,
             janitor::{Deletions, release_of_entry},
             saved::SavedSession,
             session::has_recent_outage,

@@ -89,6 +89,8 @@ impl Contenders {
             let client = Client::builder(format!("unix:{}", socket(sidecar)))
                 .fallback(if has_fallback { &this.fallback[..] } else { &[] })
                 .session_timeout(this.plan.tick * SESSION_TICKS)
+                // A delay would hide a wrong expiry from a client that reconnects in time.
+                .crash_delay(Duration::ZERO)
                 .runtime(runtime.handle().clone());
             verdict::require(runtime.block_on(async { this.contend(client.build()?, rests).await }));
         })

@@ -1,7 +1,8 @@
 //! The session of a client on the Unix socket expires when its process exits, and for no other reason.
 //!
 //! Sessions last 40 s here, which is longer than any wait. A lock that passes on therefore proves crash detection, and a
-//! grant while the holder is running is a violation.
+//! grant while the holder is running is a violation. Holders have no crash delay unless a test is about it, because a delay
+//! would hide a wrong expiry.
 
 use std::{
     fs,
@@ -50,7 +51,8 @@ impl Contender {
 
     fn start_with(mut command: Command, endpoint: String, variables: &[(&str, &str)]) -> Result<Self> {
         let dir = TempDir::new()?;
-        command.args(["__victim", "/crashes"]).stdin(Stdio::piped()).envs(variables.iter().copied());
+        command.args(["__victim", "/crashes"]).stdin(Stdio::piped());
+        command.env("QUORATE_CRASH_DELAY", "0s").envs(variables.iter().copied());
         command.env("QUORATE_ENDPOINT", &endpoint).env("QUORATE_SESSION_TIMEOUT", "40s");
         command.env("QUORATE_CLIENT_NAME", dir.path());
         Ok(Self { process: Process::start(command, &dir.path().join("output"))?, dir, endpoint })
@@ -244,6 +246,25 @@ fn the_session_outlives_its_process_by_the_requested_delay() {
 }
 
 #[test]
+fn the_session_outlives_its_process_by_half_a_second_by_default() {
+    const DEFAULT: Duration = Duration::from_millis(500);
+    on_processes(with_sockets(1), async |cluster| {
+        // An empty variable counts as unset.
+        let holder = Contender::start(unix(&cluster.socket(1)), &[("QUORATE_CRASH_DELAY", "")])?;
+        let (holder, waiter) = holder_and_waiter(cluster, holder).await?;
+        let session = holder.session(&holder.endpoint, 0).await?;
+        ensure!(session.crash_delay == Some(DEFAULT), "{session:?}");
+
+        let killed = Instant::now();
+        holder.process.kill();
+        waiter.holds().await?;
+
+        ensure!(killed.elapsed() >= DEFAULT, "the lock passed on after {:?}", killed.elapsed());
+        Ok(())
+    });
+}
+
+#[test]
 fn the_timeout_applies_if_the_client_opts_out_or_has_moved_to_tcp() {
     let program = process::example("socket_proxy").unwrap();
     on_processes(with_sockets(1), async |cluster| {
@@ -277,6 +298,7 @@ fn killing_quorate_lock_keeps_the_lock_for_its_command() {
         let endpoint = unix(&cluster.socket(1));
         let mut command = process::command()?;
         command.args(words(&format!("lock --endpoint {endpoint} --ttl 40s /crashes/lock -- sh -c")));
+        command.env("QUORATE_CRASH_DELAY", "0s");
         command.arg("touch running; while [ -e running ]; do sleep 0.1; done").current_dir(&dir);
         let lock = Process::start(command, &dir.path().join("output"))?;
         eventually("the command runs", SOON, || async { fs::metadata(dir.path().join("running")) }).await?;
@@ -299,6 +321,8 @@ fn bench_reports_each_failover_for_each_endpoint() {
         let reports: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout)?;
         let ops = reports.iter().filter(|report| report["part"] == *endpoint).map(|report| &report["op"]);
         ensure!(ops.eq(["next holder", "new leader", "removal from view"]), "{reports:?}");
+        let undelayed = format!("{endpoint} without a crash delay");
+        ensure!(reports.iter().filter(|report| report["part"] == *undelayed).count() == 3, "{reports:?}");
         Ok(())
     });
 }

@@ -71,7 +71,7 @@
 //! | 4. Deregistration | The instance is deregistered once the server has stopped. | The ensemble | 5 s |
 //! | 5. Outlasting work | Alongside phase 4, work that [outlasts the requests](Running::outlasting_requests) is asked to stop. | That work, if there is any | Another `stop_within` |
 //! | 6. Locked work | New calls of [`Locks::run`](crate::Locks::run) fail. | Its started work, even if the caller has disconnected | The rest of the last `stop_within` |
-//! | 7. Close | The remaining work is aborted, and the client is closed. | The release of the locks and the session | 4 s, plus the [release delay](crate::Locks::release_delay) of aborted work |
+//! | 7. Close | The remaining work is aborted, and the client is closed. | The release of the locks and the session | 4 s, plus the [release delay](crate::task#unfinished-work) of aborted work |
 //!
 //! With the defaults, and without outlasting or aborted work, this takes at most 29 seconds. Kubernetes allows 30. A second
 //! signal exits the process immediately.

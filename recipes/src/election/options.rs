@@ -98,6 +98,13 @@ impl ElectionBuilder {
         self
     }
 
+    /// Sets how long [`Election::try_run`] keeps the leadership after a leader task, or work under its role, that
+    /// [did not return](crate::task#unfinished-work). Defaults to 500 ms.
+    pub fn release_delay(mut self, delay: Duration) -> Self {
+        self.stop_policy.release_delay = delay;
+        self
+    }
+
     /// Sets what [`Election::try_run`] does if the leader task blocks its thread or its runtime. Defaults to
     /// [`OnOverrun::Warn`].
     pub fn on_overrun(mut self, on_overrun: OnOverrun) -> Self {

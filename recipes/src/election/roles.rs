@@ -15,14 +15,17 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate::{Client, internal::shared_state};
 use tokio::sync::Notify;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{TaskTracker, task_tracker::TaskTrackerToken},
+};
 use tracing::Instrument;
 
 use super::Leadership;
 use crate::{
     discovery::{CANDIDACIES, Role, Target},
     request::RequestRecord,
-    task::{Code, Tasks, TrackedWork},
+    task::{Code, OVERRUN, Tasks, TrackedWork},
 };
 
 /// The size above which a list of roles is not published.
@@ -144,6 +147,7 @@ pub(super) struct Term {
     /// Resigns when it is dropped.
     pub(super) _guard: Arc<dyn Debug + Send + Sync>,
     pub(super) requests: Requests,
+    pub(super) release_delay: Duration,
 }
 
 /// The work that requests have started in one term.
@@ -215,12 +219,14 @@ impl Roles {
                 let TrackedWork { tokens, placement } = tasks.apps.track();
                 let _runtime = tasks.apps.enter(placement);
                 let work = HAS_STARTED.scope((), work(term.leadership.clone_guard()));
-                let unfinished = Unfinished(Some(role.clone()));
+                let mut run =
+                    RoleRun { role: role.clone(), progress: Progress::Running, term, _counted: counted, _apps: tokens };
                 let task = async move {
-                    let result = term.requests.abort.run_until_cancelled(term.leadership.scope(work)).await;
-                    unfinished.finish();
-                    drop((term, counted, tokens));
-                    result?.ok()
+                    let Term { leadership, requests, .. } = &*run.term;
+                    let result = requests.abort.run_until_cancelled(leadership.scope(work)).await.and_then(Result::ok);
+                    run.progress = if result.is_some() { Progress::Returned } else { Progress::Aborted };
+                    drop(run);
+                    result
                 };
                 client.spawn(placement.wrap(Box::pin(task.in_current_span())))
             };
@@ -274,6 +280,9 @@ impl Roles {
                 ?limit,
                 "work under a role did not finish in time and is dropped; check for incomplete work"
             );
+            requests.abort.cancel();
+            // Work that blocks its thread keeps the term, and resigns when it has finished.
+            self.client.within(OVERRUN, requests.work.wait()).await;
         }
     }
 
@@ -325,19 +334,30 @@ impl Drop for Entry {
     }
 }
 
-/// Logs work that is dropped with its runtime, because no caller is left to receive an error.
-struct Unfinished(Option<Role>);
-
-impl Unfinished {
-    fn finish(mut self) {
-        self.0 = None;
-    }
+/// What the work of one request owns. The fields are dropped in this order, so the term has resigned when the count drops.
+struct RoleRun {
+    role: Role,
+    progress: Progress,
+    term: Arc<Term>,
+    _counted: TaskTrackerToken,
+    _apps: Vec<TaskTrackerToken>,
 }
 
-impl Drop for Unfinished {
+#[derive(PartialEq, Eq)]
+enum Progress {
+    Running,
+    Aborted,
+    Returned,
+}
+
+impl Drop for RoleRun {
     fn drop(&mut self) {
-        if let Some(role) = self.0.take().filter(|_| !std::thread::panicking()) {
-            let role = Target::from(role);
+        if self.progress != Progress::Returned {
+            self.term.leadership.keep_for(self.term.release_delay);
+        }
+        // No caller is left to receive an error.
+        if self.progress == Progress::Running && !std::thread::panicking() {
+            let role = Target::from(self.role.clone());
             tracing::warn!(%role, "work under a role was dropped with its runtime; check for incomplete work");
         }
     }

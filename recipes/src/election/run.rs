@@ -39,6 +39,9 @@ impl Election {
     ///   [`cancellation`](crate::Hold::cancellation) token is cancelled. The task then has the [grace] period to
     ///   finish, still as leader, before it is aborted.
     ///
+    /// If the task was aborted or panicked, the candidate resigns after the [release delay](super::ElectionBuilder::release_delay).
+    /// This method waits for that before it returns.
+    ///
     /// After each term, the candidate pauses and rejoins the queue at the back. A new term never starts while the
     /// previous task is still running. A task that blocks its thread cannot be aborted; see
     /// [`OnOverrun`](super::OnOverrun). If leaders keep crashing, the task starts after a [delay](crate::task#crashes).
@@ -114,7 +117,9 @@ impl Election {
                 None => return Ok(()),
                 Some(Ok(leadership)) => {
                     was_permitted.store(true, Ordering::Relaxed);
+                    let hold = leadership.handle();
                     self.term(supervisor, partition, leadership, &shutdown, &mut lead).await;
+                    hold.wait_for_delayed_release().await;
                     None
                 }
                 Some(Err(error))
@@ -169,7 +174,13 @@ impl Election {
         let requests = Requests::default();
         let _abort_requests = requests.abort.clone().drop_guard();
         let role = self.shared.role.clone().map(|role| {
-            (role, Term { leadership: leadership.clone_guard(), _guard: guard.clone(), requests: requests.clone() })
+            let term = Term {
+                leadership: leadership.clone_guard(),
+                _guard: guard.clone(),
+                requests: requests.clone(),
+                release_delay: self.shared.stop_policy.release_delay,
+            };
+            (role, term)
         });
         let start = || match role {
             Some((role, term)) => self.roles().hold(role, term, || lead(leadership)),

@@ -15,6 +15,7 @@ use super::{
     markers::{self, Pause},
     record::{Finished, Outcome, Record, is_ahead, timestamp},
     schedule::Schedule,
+    shedlock::after,
 };
 use crate::{Error, Hold, Result, paths::or_exists, process, retry::retry_through_outages};
 
@@ -309,7 +310,8 @@ impl Settings {
         if let Some(shedlock) = &self.shedlock {
             let mut released = record.clone();
             let release = async {
-                let lock = shedlock.release(self.queue.client(), &mut released, started, self.now()).await?;
+                let not_before = after(self.now(), held.release_delay());
+                let lock = shedlock.release(self.queue.client(), &mut released, started, not_before).await?;
                 self.write(held, &released, lock.map(|lock| lock.op)).await
             };
             match release.await {

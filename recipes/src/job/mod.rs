@@ -373,6 +373,13 @@ impl JobBuilder {
         self
     }
 
+    /// Sets how long the job's lock is kept after a run that [did not return](crate::task#unfinished-work). Default:
+    /// 500 ms. Recording the run does not wait for it.
+    pub fn release_delay(mut self, delay: Duration) -> Self {
+        self.stop_policy.release_delay = delay;
+        self
+    }
+
     /// Replaces the wall clock of this replica, for tests.
     pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.clock = Clock(Arc::new(now));

@@ -404,7 +404,11 @@ impl Settings {
             Ended::Stopped => Outcome::Stopped,
             Ended::Failed(_) | Ended::FailedToCaller | Ended::Panicked(_) | Ended::TimedOut(_) => Outcome::Failed,
             Ended::Aborted if held.is_held() => Outcome::Cancelled,
-            Ended::Aborted | Ended::Lost(_) => return None,
+            Ended::Aborted | Ended::Lost(_) => {
+                held.release_in_background();
+                held.wait_for_delayed_release().await;
+                return None;
+            }
         };
         let duration = Some(clock.now().saturating_duration_since(timer));
         let error = match outcome {

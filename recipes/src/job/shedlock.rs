@@ -57,10 +57,10 @@ impl ShedLock {
         client: &Client,
         record: &mut Record,
         started: Timestamp,
-        now: Timestamp,
+        not_before: Timestamp,
     ) -> Result<Option<LockWrite>> {
         let (data, version) = self.read(client).await?;
-        let until = now.max(after(started, self.at_least));
+        let until = not_before.max(after(started, self.at_least));
         Ok(is_ours(&data, record).then(|| self.write(record, until, data, version)))
     }
 
@@ -90,7 +90,7 @@ fn is_ours(data: &[u8], record: &Record) -> bool {
 }
 
 /// Saturating addition: applications pass very long durations to mean "forever".
-fn after(at: Timestamp, duration: Duration) -> Timestamp {
+pub(super) fn after(at: Timestamp, duration: Duration) -> Timestamp {
     at.checked_add(duration).unwrap_or(Timestamp::MAX)
 }
 

@@ -74,7 +74,7 @@
 //!
 //! This happens after `Locks::run` work that returns `Ok`, and after `guard.release()`. Every other handover takes one
 //! commit: to another client, or after an error, a panic, a timeout or a dropped guard. Work of `Locks` that did not
-//! return also keeps its lock for the [release delay](Locks::release_delay).
+//! return also keeps its lock for the [release delay](crate::task#unfinished-work).
 //!
 //! # Compatibility
 //!

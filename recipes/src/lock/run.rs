@@ -29,7 +29,6 @@ use crate::{
 const WAIT_DEFAULT: Duration = Duration::from_secs(3);
 /// Below the default of `App::stop_within`, so that a shutdown can wait for the work.
 const RUN_WITHIN_DEFAULT: Duration = Duration::from_secs(10);
-const RELEASE_DELAY_DEFAULT: Duration = Duration::from_millis(500);
 /// The longest node name that a key can have.
 const NAME_BYTES_MAX: usize = 3 * key::KEY_BYTES_MAX;
 
@@ -84,7 +83,6 @@ impl Locks {
             live_wait: None,
             policy: StopPolicy {
                 run_within: Some(RUN_WITHIN_DEFAULT),
-                release_delay: RELEASE_DELAY_DEFAULT,
                 must_finish: true,
                 ignores_revocation: true,
                 limits_guard_clones: true,
@@ -138,12 +136,9 @@ impl Locks {
         self
     }
 
-    /// Sets how long the lock is kept after work that did not return: it was interrupted, panicked, or was dropped with its
-    /// caller or its runtime. The default is 500 ms.
-    ///
-    /// The last request of such work may still be in flight, so choose the time that a commit in your database can take.
-    /// The locks of enclosing calls are kept too, and closing or dropping the client waits for the delay. It does not apply
-    /// to a crash, which has [its own](quorate::ClientBuilder::crash_delay).
+    /// Sets how long the lock is kept after [work that did not return](crate::task#unfinished-work): it was interrupted,
+    /// panicked, or was dropped with its caller or its runtime. The default is 500 ms. The locks of enclosing calls are
+    /// kept too.
     ///
     /// ```
     /// # fn example(locks: quorate_recipes::Locks) {

@@ -70,7 +70,7 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream::FuturesUnordered};
 use group::Group;
-use quorate::Client;
+use quorate::{Client, internal::RELEASE_DELAY_DEFAULT};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -96,6 +96,7 @@ pub struct Partitions {
     /// Whether an earlier call of `run` had the permission, so that a denial is probably temporary.
     was_permitted: Arc<AtomicBool>,
     grace: Duration,
+    release_delay: Duration,
     on_overrun: OnOverrun,
 }
 
@@ -169,6 +170,7 @@ impl Partitions {
             names: Arc::default(),
             was_permitted: Arc::default(),
             grace: Duration::from_secs(5),
+            release_delay: RELEASE_DELAY_DEFAULT,
             on_overrun: OnOverrun::default(),
         };
         partitions.election("partition")?;
@@ -223,6 +225,14 @@ impl Partitions {
         self
     }
 
+    /// Sets how long a partition is kept after a task, or work under its role, that
+    /// [did not return](crate::task#unfinished-work). The default is 500 ms.
+    #[must_use]
+    pub fn release_delay(mut self, delay: Duration) -> Self {
+        self.release_delay = delay;
+        self
+    }
+
     /// Sets what happens if a task blocks its thread or its runtime.
     #[must_use]
     pub fn on_overrun(mut self, on_overrun: OnOverrun) -> Self {
@@ -236,7 +246,8 @@ impl Partitions {
     ///
     /// - If the partition is assigned to another replica or `shutdown` is cancelled, the partition's
     ///   [`cancellation`](Hold::cancellation) token is cancelled. The task then has the [grace](Self::grace) period to
-    ///   finish before it is aborted. The next owner starts only afterwards.
+    ///   finish before it is aborted. The next owner starts only afterwards, and after an abort or a panic, only
+    ///   after the [release delay](Self::release_delay).
     /// - If the ownership is lost, the task is aborted immediately at its current await point.
     /// - If the task finishes, fails or panics while the partition is still assigned to this replica, `work` is called again after
     ///   a backoff, with a higher fencing token. An error or a panic is logged and counted as a failure.
@@ -352,6 +363,11 @@ impl Partitions {
     fn election(&self, name: &str) -> Result<Election> {
         let path = format!("{}/owners/{name}", self.path);
         let role = self.role.as_deref().map(|group| Role::partition(group, name));
-        Election::builder(&self.client, path).with_role(role).grace(self.grace).on_overrun(self.on_overrun).build()
+        Election::builder(&self.client, path)
+            .with_role(role)
+            .grace(self.grace)
+            .release_delay(self.release_delay)
+            .on_overrun(self.on_overrun)
+            .build()
     }
 }

@@ -22,7 +22,7 @@ use quorate::{
     clock::{BootInstant, Clock},
     internal::{Deferred, check_process, delay_release, hand_over, spawn_deferred},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
@@ -115,6 +115,8 @@ pub(super) struct Inner {
     pub(super) revocation: CancellationToken,
     /// Taken by the first caller that releases the entry.
     pub(super) release: Mutex<Option<ReleaseOnDrop>>,
+    /// The task that has taken the release, to send it after a delay.
+    delayed_release: Mutex<Option<JoinHandle<()>>>,
     succession: Mutex<Succession>,
     /// The node's data, to restore after a revocation request has overwritten it.
     kept_data: Mutex<Option<Bytes>>,
@@ -193,6 +195,7 @@ impl Hold {
             cancellation: client.shutdown_token(),
             revocation: CancellationToken::new(),
             release: Mutex::new(Some(entry.release)),
+            delayed_release: Mutex::new(None),
             succession: Mutex::new(Succession::AfterCommit),
             kept_data: Mutex::new(queue.id.clone()),
             linked: OnceLock::new(),
@@ -483,17 +486,28 @@ impl Hold {
                 drop(release);
                 self.wake_successor();
             }
-            delay => delay_release(self.client(), delay, release),
+            delay => *self.inner.delayed_release.lock() = Some(delay_release(self.client(), delay, release)),
         }
     }
 
-    /// Keeps the nodes for at least `time` from now, even if the hold is released earlier.
+    /// If a release in the background was delayed, waits until it precedes the client's later requests.
+    pub(crate) async fn wait_for_delayed_release(&self) {
+        let Some(task) = self.inner.delayed_release.lock().take() else { return };
+        // A task that is cancelled has dropped the release too.
+        _ = task.await;
+    }
+
+    /// Keeps the nodes for at least `time` from now, even if the hold is released or the client is closed earlier.
     pub(crate) fn keep_for(&self, time: Duration) {
         // Without the limit, the sum could overflow.
         let time = time.max(self.release_delay()).min(Duration::from_secs(u32::MAX.into()));
         let until = self.client().clock().now() + time;
         for part in self.parts() {
             *part.inner.succession.lock() = Succession::NotBefore(until);
+        }
+        // The client may start closing before the owner of the hold has released it, as a job records its run first.
+        if !time.is_zero() && self.inner.release.lock().is_some() {
+            delay_release(self.client(), time, ());
         }
     }
 

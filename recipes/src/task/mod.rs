@@ -16,15 +16,25 @@
 //! # }
 //! ```
 //!
+//! # Unfinished work
+//!
+//! Work that did not return may still have a request in flight, such as a commit. Its lock, leadership or partition
+//! therefore passes on 500 ms later, whether the work was aborted, panicked, was dropped or died with its process. Work
+//! that returns, even with an error, is not delayed. No delay helps if the lock is lost.
+//!
+//! Each recipe's `release_delay` sets this time, and [`crash_delay`](quorate::ClientBuilder::crash_delay) sets it for a
+//! crash. Choose the time that a commit in your database can take, or zero if you [fence](crate::fence) your writes.
+//! Closing or dropping the client waits for a release delay.
+//!
 //! # Crashes
 //!
-//! If a replica crashes, its leader task, partition or job moves on immediately. If the next replica crashes within a
+//! If a replica crashes, its task moves on when its session expires. If the next replica crashes within a
 //! minute too, the one after it waits for two session timeouts, and each further crash adds another, up to a minute.
 //! A task that kills its process can still stop two replicas together. The delay needs servers of 0.5.0 or later.
 //!
 //! The waiting replica holds the lock, logs an error, reports the task as `crashing`, and keeps serving requests. The
 //! delay is counted from the expiry of the last holder's session. It starts at two timeouts to make up for the
-//! immediate first failover. The count is reset when the task has been able to run for a minute. A crash does not count
+//! prompt first failover. The count is reset when the task has been able to run for a minute. A crash does not count
 //! as a failure.
 //!
 //! The server cannot see why a process has gone, so it counts each expiry of a holder's session, even one that an
@@ -58,7 +68,7 @@ pub(crate) use backoff::Backoff;
 pub(crate) use health::FAILURES_MAX;
 pub use health::{TaskKind, TaskState, TaskStatus};
 pub use policy::OnOverrun;
-pub(crate) use policy::StopPolicy;
+pub(crate) use policy::{OVERRUN, StopPolicy};
 pub use report::{TaskReport, reports};
 pub use supervisor::statuses;
 pub(crate) use supervisor::{Supervisor, Tasks};

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use quorate::internal::RELEASE_DELAY_DEFAULT;
+
 /// An aborted task that is still running after this long has overrun.
-pub(super) const OVERRUN: Duration = Duration::from_secs(1);
+pub(crate) const OVERRUN: Duration = Duration::from_secs(1);
 
 /// What to do if a task is blocked: it is still running one second after it was aborted, or its runtime has not run a
 /// new task for one session timeout.
@@ -19,7 +21,7 @@ pub enum OnOverrun {
 }
 
 /// When a task is aborted, and what happens if it cannot be.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct StopPolicy {
     /// How long it may continue after it is asked to stop.
     pub(crate) grace: Duration,
@@ -34,4 +36,18 @@ pub(crate) struct StopPolicy {
     pub(crate) ignores_revocation: bool,
     /// Whether the time limit also applies to threads that keep a clone of its guard.
     pub(crate) limits_guard_clones: bool,
+}
+
+impl Default for StopPolicy {
+    fn default() -> Self {
+        Self {
+            grace: Duration::ZERO,
+            run_within: None,
+            on_overrun: OnOverrun::default(),
+            release_delay: RELEASE_DELAY_DEFAULT,
+            must_finish: false,
+            ignores_revocation: false,
+            limits_guard_clones: false,
+        }
+    }
 }

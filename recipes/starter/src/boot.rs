@@ -118,11 +118,8 @@ impl Boot {
             let limit = self.settings.timeout(&key)?.unwrap_or(RUN_WITHIN_DEFAULT);
             self.settings.warn_if_too_long(&key, limit);
             let wait = self.config().live(&format!("{prefix}.wait")).into_future().into_inner()?;
-            let mut locks = Locks::new(&self.client, path)?.name(name).run_within(limit).live_wait(wait);
-            if let Some(delay) = self.settings.get(&format!("{prefix}.release-delay"))? {
-                locks = locks.release_delay(delay);
-            }
-            Ok(locks.on_overrun(self.settings.on_overrun))
+            let locks = Locks::new(&self.client, path)?.name(name).run_within(limit).live_wait(wait);
+            Ok(locks.release_delay(self.settings.release_delay(&prefix)?).on_overrun(self.settings.on_overrun))
         });
         Ok(locks.map_err(|error| context(format!("cannot add {name:?} to the locks"), error))?)
     }

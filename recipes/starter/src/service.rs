@@ -472,7 +472,11 @@ impl Parts {
         };
         let grace = settings.limit(&format!("{prefix}.grace"), LEADER_GRACE_DEFAULT)?;
         let election = Election::builder(self.boot.client(), path).name(name).role(name).layout(layout);
-        Ok(election.grace(grace).on_overrun(settings.on_overrun).build()?)
+        Ok(election
+            .grace(grace)
+            .release_delay(settings.release_delay(prefix)?)
+            .on_overrun(settings.on_overrun)
+            .build()?)
     }
 
     fn job(&mut self, prefix: &str, name: &str) -> Result<Job> {
@@ -488,6 +492,7 @@ impl Parts {
             .name(name)
             .role(name)
             .grace(grace)
+            .release_delay(settings.release_delay(prefix)?)
             .on_overrun(settings.on_overrun))
     }
 

@@ -5,6 +5,7 @@ mod lifecycle;
 mod machine;
 mod management;
 mod reference;
+mod release_delays;
 mod released;
 mod roles;
 mod serving;

@@ -28,4 +28,5 @@ mod rw;
 mod semaphore;
 mod support;
 mod unfinished;
+mod unfinished_tasks;
 mod watch_limit;

@@ -6,9 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use crate::runtime::ClientRuntime;
+
+/// How long a lock is kept after work that did not return, whether it was aborted, panicked or died with its process.
+pub const RELEASE_DELAY_DEFAULT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct DelayedReleases {
@@ -17,11 +21,11 @@ pub(crate) struct DelayedReleases {
 }
 
 impl DelayedReleases {
-    /// Drops `release` after `delay`.
-    pub(crate) fn add(&self, runtime: &ClientRuntime, delay: Duration, release: impl Send + 'static) {
+    /// Drops `release` after `delay`, in the returned task.
+    pub(crate) fn add(&self, runtime: &ClientRuntime, delay: Duration, release: impl Send + 'static) -> JoinHandle<()> {
         let mut last_due = self.last_due.lock();
         *last_due = last_due.max(Some(Instant::now() + delay));
-        self.timers.spawn_on(runtime.sleep(delay).map(|()| drop(release)).boxed(), runtime.shared());
+        self.timers.spawn_on(runtime.sleep(delay).map(|()| drop(release)).boxed(), runtime.shared())
     }
 
     pub(super) fn time_left(&self) -> Duration {

@@ -5,7 +5,7 @@ pub(crate) mod cleanup;
 pub(crate) mod closing;
 pub(crate) mod core;
 pub(crate) mod deferred;
-mod delayed_releases;
+pub(crate) mod delayed_releases;
 pub(crate) mod janitor;
 pub(crate) mod link;
 mod membership;

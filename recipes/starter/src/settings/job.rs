@@ -31,6 +31,7 @@ pub(crate) fn build(mut job: JobBuilder, settings: &Settings, prefix: &str) -> R
     if settings.get::<bool>(&format!("{prefix}.until-done"))? == Some(true) {
         job = job.until_done();
     }
+    job = job.release_delay(settings.release_delay(prefix)?);
     let grace = settings.stop_within.saturating_sub(RECORD_WITHIN);
     Ok(job.live(&live, without_blanks).missed(missed).grace(grace).on_overrun(settings.on_overrun).build()?)
 }

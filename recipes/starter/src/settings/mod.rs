@@ -19,7 +19,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::Client;
+use quorate::{Client, internal::RELEASE_DELAY_DEFAULT};
 use quorate_recipes::{
     Config,
     config::{ConfigBuilder, Origin},
@@ -301,6 +301,11 @@ impl Settings {
         let limit = self.get(key)?.unwrap_or(default);
         self.warn_if_too_long(key, limit);
         Ok(limit)
+    }
+
+    /// Reads the release delay of the locks or the task whose keys start with `prefix`.
+    pub(crate) fn release_delay(&self, prefix: &str) -> Result<Duration> {
+        Ok(self.get(&format!("{prefix}.release-delay"))?.unwrap_or(RELEASE_DELAY_DEFAULT))
     }
 
     pub(crate) fn warn_if_too_long(&self, key: &str, limit: Duration) {

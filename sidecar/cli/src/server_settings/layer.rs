@@ -56,7 +56,7 @@ pub(crate) struct Layer {
     pub(crate) client_addr: Option<Address>,
 
     /// Unix socket for gRPC clients on this host, which connect to unix://PATH. On Linux, the session of such a client
-    /// expires as soon as its process exits [default: closed]
+    /// expires shortly after its process exits [default: closed]
     #[arg(long, env = "QUORATE_CLIENT_SOCKET", value_parser = path(), value_name = "PATH", help_heading = "Network")]
     pub(crate) client_socket: Option<PathBuf>,
 

@@ -64,7 +64,7 @@ use workloads::{churn, contention, crash, discovery, failover, fan_out, idle, ke
 ///
 /// crash also runs only when named. On each endpoint in turn, it kills a client with SIGKILL, and measures the time to
 /// the next lock holder, to the new leader and to the removal from a caller's view. Pass unix:// and TCP endpoints to
-/// compare them.
+/// compare them. A Unix socket is measured with the crash delay of 500 ms, and again without it.
 ///
 /// A run creates its nodes under /bench and deletes them afterwards, even if it is interrupted.
 #[derive(Args, Debug)]

@@ -53,7 +53,8 @@ impl Victim {
     }
 }
 
-/// Measures each endpoint separately, so that one run compares Unix sockets with TCP.
+/// Measures each endpoint separately, so that one run compares Unix sockets with TCP. A socket is measured again without
+/// a crash delay.
 pub(in crate::commands::bench) async fn run(
     target: &Target,
     ensemble: &Ensemble,
@@ -63,26 +64,42 @@ pub(in crate::commands::bench) async fn run(
     let mut all = Vec::new();
     for (at, endpoint) in target.servers.iter().enumerate() {
         let session = target.connect(at).await?;
-        let mut parts = ["next holder", "new leader", "removal from view"].map(|op| {
-            let mut measured = Measured::new();
-            measured.part = Some((endpoint.clone(), op));
-            measured
-        });
-        for _ in 0..rounds {
-            let successor = client(&session)?;
-            let round = async { round(successor, &plan.folder, spawn(ensemble, endpoint, &plan.folder).await?).await };
-            let latencies = tokio::time::timeout(WITHIN, round).await.map_err(|_| {
-                Failure::new(Exit::TimedOut, format_args!("no failover through {endpoint} within {WITHIN:?}"))
-            })??;
-            for (measured, latency) in parts.iter_mut().zip(latencies) {
-                measured.latency(latency);
-                measured.round(latency);
-            }
+        let successor = client(&session)?;
+        let mut victim = victim(ensemble, endpoint, &plan.folder)?;
+        all.extend(measure(successor, &mut victim, &plan.folder, endpoint, rounds).await?);
+        if endpoint.starts_with("unix:") {
+            victim.env("QUORATE_CRASH_DELAY", "0s");
+            let part = format!("{endpoint} without a crash delay");
+            all.extend(measure(successor, &mut victim, &plan.folder, &part, rounds).await?);
         }
-        all.extend(parts);
         session.close().await;
     }
     Ok(all)
+}
+
+async fn measure(
+    successor: &Client,
+    victim: &mut Command,
+    folder: &str,
+    part: &str,
+    rounds: usize,
+) -> Result<[Measured; 3], Failure> {
+    let mut parts = ["next holder", "new leader", "removal from view"].map(|op| {
+        let mut measured = Measured::new();
+        measured.part = Some((part.into(), op));
+        measured
+    });
+    for _ in 0..rounds {
+        let round = async { round(successor, folder, spawn(victim).await?).await };
+        let latencies = tokio::time::timeout(WITHIN, round).await.map_err(|_| {
+            Failure::new(Exit::TimedOut, format_args!("no failover through {part} within {WITHIN:?}"))
+        })??;
+        for (measured, latency) in parts.iter_mut().zip(latencies) {
+            measured.latency(latency);
+            measured.round(latency);
+        }
+    }
+    Ok(parts)
 }
 
 async fn round(client: &Client, folder: &str, mut victim: Child) -> Result<[Duration; 3], Failure> {
@@ -110,12 +127,17 @@ async fn round(client: &Client, folder: &str, mut victim: Child) -> Result<[Dura
     Ok([locked, elected, removed].map(|at| at.saturating_duration_since(killed)))
 }
 
-/// Starts a [`Victim`], and waits until it holds everything.
-async fn spawn(ensemble: &Ensemble, endpoint: &str, folder: &str) -> Result<Child, Failure> {
+/// The command that runs a [`Victim`].
+fn victim(ensemble: &Ensemble, endpoint: &str, folder: &str) -> Result<Command, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["__victim", folder]).envs(ensemble.with_endpoints(vec![endpoint.into()]).environment());
     command.envs(ensemble.user().map(|user| ("QUORATE_AUTH", user)));
     command.env_remove("QUORATE_FALLBACK").env_remove("QUORATE_FOLLOW_MEMBERS").env_remove("QUORATE_NAMESPACE");
+    Ok(command)
+}
+
+/// Starts a [`Victim`], and waits until it holds everything.
+async fn spawn(command: &mut Command) -> Result<Child, Failure> {
     let mut victim = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     match BufReader::new(victim.stdout.take().expect("the output is piped")).lines().next_line().await? {
         Some(_token) => Ok(victim),
