@@ -127,6 +127,7 @@ def check() -> None:
     check_lock_ttl()
     check_lock_warnings()
     check_backup_identity()
+    check_trusted_clock()
     check_older_kubernetes()
     check_alert_tests()
     check_scoped_rules()
@@ -246,6 +247,20 @@ def check_clients() -> None:
     for kind in ["StatefulSet", "DaemonSet"]:
         assert find(one, kind) == find(two, kind), f"a further client restarts the {kind}"
     say("each client gets the best endpoint that it can use, and restarts no server")
+
+
+def check_trusted_clock() -> None:
+    for values, expected in {
+        "recovery.acceptLoss=true": False,
+        "recovery.backupFile=a": False,
+        "recovery.trustClock=true,recovery.acceptLoss=true": True,
+        "recovery.trustClock=true,recovery.backupFile=a": True,
+        # This Job only prints what the volume contains.
+        "recovery.trustClock=true": False,
+    }.items():
+        job = find(parse(template(f"backup.claimName=backups,recovery.member=1,{values}", only="recovery.yaml")), "Job")
+        assert ("--trust-clock" in job["spec"]["template"]["spec"]["containers"][0]["args"]) == expected, values
+    say("the recovery Job trusts its clock only on request")
 
 
 def check_lock_ttl() -> None:

@@ -17,18 +17,19 @@ def save(member: Server) -> Path:
     return backup
 
 
-def restore(member: Server, backup: Path, env: Mapping[str, str] = os.environ) -> None:
+def restore(member: Server, backup: Path, *flags: str, env: Mapping[str, str] = os.environ) -> None:
     """Replaces the member's data with a verified backup. `env` applies only to `snapshot restore`."""
     output(QUORATE, "snapshot", "verify", backup)
     member.kill()
     member.data = member.bed.new_path("data")
     log = member.bed.new_path("restore.log")
-    with Process(log, QUORATE, "snapshot", "restore", backup, "--data-dir", member.data, *member.membership, env=env) as command:
+    arguments = ["--data-dir", member.data, *member.membership, *flags]
+    with Process(log, QUORATE, "snapshot", "restore", backup, *arguments, env=env) as command:
         assert command.child.wait(TIMEOUT) == 0, "failed to restore a backup that `snapshot verify` accepts"
     member.start()
 
 
-def recover(member: Server) -> None:
+def recover(member: Server, *flags: str) -> None:
     member.kill()
-    output(QUORATE, "recover", "--accept-loss", "--data-dir", member.data, *member.membership)
+    output(QUORATE, "recover", "--accept-loss", "--data-dir", member.data, *member.membership, *flags)
     member.start()

@@ -50,7 +50,8 @@ pub mod internal {
     /// Backup, restore and recovery.
     pub mod backup {
         pub use crate::ensemble::backup::{
-            BackupError, Begun, Contents, FirstMember, Source, Survivor, check, create, look, recover, restore, verify,
+            BackupError, Begun, ClockPolicy, Contents, FirstMember, Source, Survivor, check, create, look, recover,
+            restore, verify,
         };
     }
 

@@ -175,6 +175,8 @@ recovery:
   acceptLoss: false
   # Creates a new ensemble from this file on `backup.claimName`.
   backupFile: ""
+  # Creates the ensemble although the data is ahead of the node's clock. Check that clock first.
+  trustClock: false
   # Also accepts the keys under "Pod settings" below.
 
 # The pods that create the Secrets, and the pod of `helm test`.

@@ -26,15 +26,17 @@ def edit_ahead(bed: Testbed) -> None:
     member.run("config", "set", "orders", "size=7")
     clock.set_offset(days=0)
     assert _was_written_ahead(member, "/config/orders/size")
+    # A later write supersedes the wrong timestamp, so no flag is needed.
+    member.run("create", "/later")
     _expect_rising_tokens(member)
     assert member.run("get", "/config/orders/size").strip() == "7"
 
 
 def restore_ahead(bed: Testbed) -> None:
     member = Server(bed, SHORT_SESSIONS).start()
-    backups.restore(member, backups.save(member), Clock(bed, days=400).env)
+    backups.restore(member, backups.save(member), env=Clock(bed, days=400).env)
     assert _next_token(member) > (time.time() + 399 * DAY) * TOKENS_PER_SECOND, "the clock of the restore was not ahead"
-    _expect_rising_tokens(member)
+    _expect_rising_tokens(member, "--trust-clock")
 
 
 def certificate_renewed_ahead(bed: Testbed) -> None:
@@ -80,14 +82,14 @@ def job_resumed_ahead(bed: Testbed) -> None:
     shop.wait_for_runs()
 
 
-def _expect_rising_tokens(member: Server) -> None:
+def _expect_rising_tokens(member: Server, *flags: str) -> None:
     backup = backups.save(member)
     tokens = [_next_token(member)]
     # The second restore must exceed the tokens of the first, which the backup does not contain.
     for _ in range(2):
-        backups.restore(member, backup)
+        backups.restore(member, backup, *flags)
         tokens.append(_next_token(member))
-    backups.recover(member)
+    backups.recover(member, *flags)
     tokens.append(_next_token(member))
     print(f"tokens: {tokens}")
     assert tokens == sorted(set(tokens)), "the tokens did not rise"

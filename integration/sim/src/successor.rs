@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
 use quorate_integration::{ensemble::Ensemble, eventually::SOON};
-use quorate_sidecar::internal::backup::{self, FirstMember};
+use quorate_sidecar::internal::backup::{self, ClockPolicy, FirstMember};
 use quorate_tree::MemberId;
 use tokio::{runtime, sync::oneshot};
 use tracing::info;
@@ -54,7 +54,10 @@ pub(crate) async fn create(members: &mut Members, method: Method, successors: &[
 
 async fn run_command(method: Method, dir: &Path, first: &FirstMember) -> Result<(Option<u64>, u64)> {
     Ok(match method {
-        Method::Recover => (Some(backup::look(dir).await?.contents.zxid), backup::recover(dir, first).await?.0.zxid),
-        Method::Restore => (None, backup::restore(Path::new(BACKUP), dir, first).await?.zxid),
+        Method::Recover => (
+            Some(backup::look(dir).await?.contents.zxid),
+            backup::recover(dir, first, ClockPolicy::Check).await?.0.zxid,
+        ),
+        Method::Restore => (None, backup::restore(Path::new(BACKUP), dir, first, ClockPolicy::Check).await?.zxid),
     })
 }

@@ -6,7 +6,7 @@ use quorate_tree::{MemberId, Tree};
 use tokio::time::{Instant, sleep};
 
 use super::{TestEnsemble, TestError};
-use crate::ensemble::backup::{FirstMember, recover};
+use crate::ensemble::backup::{ClockPolicy, FirstMember, recover};
 
 /// How long the threads of a killed member may take to unlock its data directory.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ impl TestEnsemble {
         let peers = config.ensemble.iter().map(|(id, address)| (id, address.to_string())).collect();
         let first = FirstMember { member: MemberId(survivor), peers };
         let deadline = Instant::now() + UNLOCK_TIMEOUT;
-        while let Err(error) = recover(&config.data_dir, &first).await {
+        while let Err(error) = recover(&config.data_dir, &first, ClockPolicy::Trust).await {
             if Instant::now() >= deadline {
                 let source = std::io::Error::other(error);
                 return Err(TestError::Machine { what: "failed to recover the member's data", source });

@@ -108,6 +108,13 @@ impl Tree {
         Some(SessionId::opened_by(MemberId(0), self.first_zxid())).filter(|id| self.sessions.get(*id).is_some())
     }
 
+    /// Returns whether an existing node was created or set after `zxid`. Scans all nodes.
+    #[must_use]
+    pub fn has_writes_after(&self, zxid: Zxid) -> bool {
+        let slots = (0..self.nodes.slot_count()).map(|slot| NodeId(slot as u32));
+        slots.filter_map(|id| self.nodes.try_get(id)).any(|node| node.mzxid > zxid)
+    }
+
     /// Returns the time of the last write to an existing node, in milliseconds since the Unix epoch. Scans all nodes.
     #[must_use]
     pub fn last_written_ms(&self) -> i64 {

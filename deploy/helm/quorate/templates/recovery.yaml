@@ -43,6 +43,9 @@ spec:
             {{- if or .backupFile .acceptLoss }}
             - --id={{ .member }}
             - --ensemble={{ include "quorate.ensemble" (list $name $count) }}
+            {{- if .trustClock }}
+            - --trust-clock
+            {{- end }}
             {{- end }}
           {{- include "quorate.restricted" $pod | nindent 10 }}
           volumeMounts:

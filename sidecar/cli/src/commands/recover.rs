@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_sidecar::{
     Voters,
-    internal::backup::{self, FirstMember, Survivor},
+    internal::backup::{self, ClockPolicy, FirstMember, Survivor},
 };
 use quorate_tree::MemberId;
 use serde::Serialize;
@@ -48,6 +48,11 @@ pub(crate) struct Recover {
     #[arg(long, value_name = "ID=HOST:PORT,...", requires = "accept_loss")]
     ensemble: Option<Voters>,
 
+    /// Continue although the last write or the previous restore is ahead of this machine's clock. Check that clock
+    /// first: if it is behind, fencing tokens can go back
+    #[arg(long, requires = "accept_loss")]
+    trust_clock: bool,
+
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,
@@ -75,7 +80,8 @@ impl Recover {
         };
         let first =
             FirstMember { member: MemberId(id), peers: list.iter().map(|(id, at)| (id, at.to_string())).collect() };
-        let recovering = async { Ok(backup::recover(&self.data_dir, &first).await?) };
+        let clock = if self.trust_clock { ClockPolicy::Trust } else { ClockPolicy::Check };
+        let recovering = async { Ok(backup::recover(&self.data_dir, &first, clock).await?) };
         let (begun, replaced) = stop.or(print_warnings(recovering)).await?;
         Begin { id, list: &list, begun: &begun, replaced: Some(&replaced) }.show(self.output)
     }

@@ -77,6 +77,39 @@ fn a_backup_passes_through_pipes_without_touching_the_disk() {
     assert!(setup.files("data").contains(&"identity".into()));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "second tier: needs libfaketime"]
+fn a_clock_that_is_behind_the_data_must_be_confirmed() {
+    use quorate_testkit::peers;
+
+    let setup = Setup::new();
+    assert_eq!(run(&mut setup.snapshot("save file")).code, Some(0));
+    let late = |line: &str| {
+        let mut command = quorate(line.split(' '));
+        command.current_dir(setup.dir.path());
+        command.env("LD_PRELOAD", peers::find(peers::FAKETIME).join("libfaketimeMT.so.1"));
+        run(command.env("FAKETIME", "-8h").env("FAKETIME_DONT_FAKE_MONOTONIC", "1"))
+    };
+    let member = "--data-dir data --id 1 --ensemble 1=127.0.0.1:7201";
+
+    let verified = late("snapshot verify file");
+    assert!(verified.code == Some(0) && verified.err.contains("--trust-clock"), "{verified:?}");
+
+    let restore = format!("snapshot restore file {member}");
+    late(&restore).refused(1, "behind the last write");
+    assert_eq!(setup.files("data"), [""; 0]);
+    let restored = late(&format!("{restore} --trust-clock"));
+    assert!(restored.code == Some(0) && restored.err.contains("take a new backup"), "{restored:?}");
+
+    let recover = format!("recover --accept-loss {member}");
+    let recovered = run(quorate(recover.split(' ')).current_dir(setup.dir.path()));
+    assert!(recovered.code == Some(0) && recovered.err.is_empty(), "the right clock needs no flag: {recovered:?}");
+    late(&recover).refused(1, "behind the fencing tokens of the previous restore");
+    let recovered = late(&format!("{recover} --trust-clock"));
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+}
+
 #[test]
 fn a_named_pipe_receives_the_backup_and_is_not_replaced() {
     let setup = Setup::new();

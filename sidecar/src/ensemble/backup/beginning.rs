@@ -11,7 +11,7 @@ use std::{
 use openraft::{BasicNode, StoredMembership, storage::RaftLogStorage};
 use quorate_tree::{Author, Beginning, Command, LEVEL_MAX, Limits, Op, StreamPosition, Tree, Zxid};
 
-use super::{BackupError, Begun, FirstMember};
+use super::{BackupError, Begun, ClockPolicy, FirstMember};
 use crate::{
     blocking::spawn_blocking,
     clock::Clock,
@@ -59,35 +59,31 @@ impl Registrations {
 /// The maximum tolerated clock skew between two machines.
 const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 
-/// The zxid of 1 January 2025. A clock that is earlier cannot be right, so it is never trusted over the data.
+/// The zxid of 1 January 2025, since when the gap in [`first_zxid`] grows.
 const EARLIEST: Zxid = Zxid(1_735_689_600 * ZXIDS_PER_SECOND);
 
 fn zxid_at(now_ms: i64) -> Zxid {
     Zxid(now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000)
 }
 
-/// Refuses a clock that is behind both the zxids and the last write. Either alone can come from an earlier wrong clock.
-pub(super) fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), BackupError> {
-    let written_ms = tree.last_written_ms();
-    let is_behind_zxids = zxid_at(now_ms) < tree.first_zxid();
-    let is_behind_write = now_ms + CLOCK_SKEW_MS_MAX < written_ms;
-    let write_confirms_zxids = is_behind_write || zxid_at(written_ms) >= tree.first_zxid();
-    let is_behind_data = is_behind_write || zxid_at(now_ms) <= tree.zxid();
-    let [clock, last_write] = [now_ms, written_ms].map(seconds);
-    if (zxid_at(now_ms) < EARLIEST && is_behind_data) || (is_behind_zxids && write_confirms_zxids) {
-        return Err(BackupError::Refused(format!(
-            "cannot create an ensemble from this data: this machine's clock (Unix time {clock}) is behind its last write \
-             ({last_write}) or the year 2025, and fencing tokens are derived from it; correct the clock, or see \
-             docs/operations/backup-and-recovery.md if it is right"
-        )));
+/// Data that is ahead of the clock. Either this clock is wrong or an earlier one was, and only the operator knows which.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ClockBehind {
+    #[error("this machine's clock is {seconds} s behind the last write")]
+    LastWrite { seconds: u64 },
+    #[error("this machine's clock is {seconds} s behind the fencing tokens of the previous restore or recovery")]
+    PreviousRestore { seconds: u64 },
+}
+
+/// Fails if the previous restore or the last write is ahead of the clock.
+pub(super) fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), ClockBehind> {
+    if let Some(zxids) = tree.zxid().0.checked_sub(zxid_at(now_ms).0) {
+        return Err(ClockBehind::PreviousRestore { seconds: zxids.div_ceil(ZXIDS_PER_SECOND) });
     }
-    if is_behind_zxids || is_behind_write {
-        tracing::warn!(
-            clock,
-            last_write,
-            "the data is ahead of this machine's clock, from which fencing tokens are derived; if this clock is wrong, \
-             start no member, correct it and start over; otherwise, replace your backups after the start"
-        );
+    let ahead_ms = tree.last_written_ms() - now_ms;
+    // A restore supersedes the writes before it, whose order it erases.
+    if ahead_ms > CLOCK_SKEW_MS_MAX && tree.has_writes_after(tree.first_zxid()) {
+        return Err(ClockBehind::LastWrite { seconds: seconds(ahead_ms) });
     }
     Ok(())
 }
@@ -131,10 +127,19 @@ pub(super) async fn begin(
     mut tree: Tree,
     first: &FirstMember,
     registrations: Registrations,
+    clock: ClockPolicy,
 ) -> Result<Begun, BackupError> {
     let longest_timeout_ms = tree.sessions().map(|session| session.timeout_ms).max().unwrap_or_default();
     let now_ms = next_second().await;
-    check_clock(&tree, now_ms)?;
+    if let Err(behind) = check_clock(&tree, now_ms) {
+        if clock == ClockPolicy::Check {
+            return Err(BackupError::Refused(format!(
+                "cannot create an ensemble from this data: {behind}, so fencing tokens could go back; correct the \
+                 clock, or pass --trust-clock if it is right"
+            )));
+        }
+        tracing::warn!("{behind}; take a new backup after the start, and discard the older ones");
+    }
     let copies = tree.copy_ephemerals(registration::retain_at);
     tree.begin(&beginning(&dir, &tree, first, now_ms));
     if !is_injected("forget-old-leases") {
@@ -202,7 +207,7 @@ async fn write(dir: NewDir, mut tree: Tree, first: &FirstMember, now_ms: i64) ->
 
 #[cfg(test)]
 mod tests {
-    use quorate_tree::{Acl, Applied, Create, CreateMode, Reply};
+    use quorate_tree::{Acl, Applied, Create, CreateMode, MemberId, Reply};
 
     use super::*;
 
@@ -229,10 +234,19 @@ mod tests {
 
     fn data(restored_ms: i64, written_ms: i64) -> Tree {
         let mut tree = Tree::new(Limits::DEFAULT);
-        let member = quorate_tree::MemberId(1);
-        tree.begin(&Beginning { zxid: zxid_at(restored_ms), ensemble_id: 1, member, disk_id: 1 });
+        restore(&mut tree, restored_ms);
+        create(&mut tree, 1, written_ms);
+        tree
+    }
+
+    fn restore(tree: &mut Tree, at_ms: i64) {
+        tree.begin(&Beginning { zxid: zxid_at(at_ms), ensemble_id: 1, member: MemberId(1), disk_id: 1 });
+    }
+
+    /// Creates a node in a new incarnation of the member.
+    fn create(tree: &mut Tree, incarnation: u64, written_ms: i64) {
         let mut apply = |seq, author, op| {
-            let lane = StreamPosition { member, incarnation: 1, seq };
+            let lane = StreamPosition { member: MemberId(1), incarnation, seq };
             match tree.apply(&Command { lane, stamp_ms: written_ms, author, op }) {
                 Applied::Fresh { outcome, .. } => outcome.unwrap(),
                 other => panic!("{other:?}"),
@@ -240,22 +254,54 @@ mod tests {
         };
         let open = Op::OpenSession { timeout_ms: 1, password: vec![0; 16].into(), client_name: String::new() };
         let Reply::Opened { session, attachment, .. } = apply(1, Author::default(), open) else { panic!("no session") };
-        let create = Create { path: "/a".into(), data: None, mode: CreateMode::Persistent, acl: vec![Acl::open()] };
+        let path = format!("/{incarnation}");
+        let create = Create { path, data: None, mode: CreateMode::Persistent, acl: vec![Acl::open()] };
         apply(2, Author { session, attachment, ..Author::default() }, Op::Create(create));
-        tree
     }
 
     #[test]
-    fn clock_is_refused_only_if_the_zxids_and_the_last_write_both_contradict_it() {
+    fn clock_is_refused_if_the_previous_restore_or_the_last_write_is_ahead() {
         let past = NOW_MS - DAY_MS;
         let future = NOW_MS + DAY_MS;
         let soon = NOW_MS + 60_000;
-        for (restored, written) in [(past, past), (past, future), (future, past), (future, soon)] {
-            assert!(check_clock(&data(restored, written), NOW_MS).is_ok(), "{restored} {written}");
+        let check = |restored, written| check_clock(&data(restored, written), NOW_MS);
+
+        assert_eq!(check(past, past), Ok(()));
+        assert_eq!(check(past, soon), Ok(()), "the clocks of two machines may differ");
+        assert_eq!(check(past, future), Err(ClockBehind::LastWrite { seconds: 86_400 }));
+        for (restored, written) in
+            [(future, past), (future, soon), (future, future), (future, future - 1_000), (soon, soon)]
+        {
+            let refused = check(restored, written);
+            assert!(matches!(refused, Err(ClockBehind::PreviousRestore { .. })), "{restored} {written}: {refused:?}");
         }
-        for (restored, written) in [(future, future), (future, future - 1_000), (soon, soon)] {
-            assert!(check_clock(&data(restored, written), NOW_MS).is_err(), "{restored} {written}");
-        }
+    }
+
+    #[test]
+    fn wrong_timestamp_that_a_later_write_has_superseded_is_ignored_even_after_a_restore() {
+        let mut tree = data(NOW_MS - DAY_MS, NOW_MS + DAY_MS);
+        create(&mut tree, 2, NOW_MS - 2_000);
+        assert_eq!(check_clock(&tree, NOW_MS), Ok(()));
+
+        restore(&mut tree, NOW_MS - 1_000);
+        assert_eq!(check_clock(&tree, NOW_MS), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn data_that_is_ahead_creates_an_ensemble_only_if_the_clock_is_trusted() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = FirstMember { member: MemberId(1), peers: [(MemberId(1), "127.0.0.1:7201".to_owned())].into() };
+        let future = Clock::wall_ms() + DAY_MS;
+        let attempt = |clock| {
+            let dir = NewDir::begin(dir.path(), "a test").unwrap();
+            begin(dir, data(future, future), &first, Registrations::Drop, clock)
+        };
+
+        let refused = attempt(ClockPolicy::Check).await.unwrap_err();
+        assert!(refused.to_string().contains("--trust-clock"), "{refused}");
+
+        let begun = attempt(ClockPolicy::Trust).await.unwrap();
+        assert!(begun.zxid > data(future, future).zxid().0);
     }
 
     #[test]

@@ -84,6 +84,15 @@ pub struct FirstMember {
     pub peers: BTreeMap<MemberId, String>,
 }
 
+/// What a restore or recovery does if the data is ahead of this machine's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClockPolicy {
+    /// It fails, because fencing tokens could go back.
+    Check,
+    /// It continues, because the operator has confirmed that the clock is right.
+    Trust,
+}
+
 /// Why a backup operation failed. The messages are meant for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -128,13 +137,15 @@ pub fn check(source: impl Into<Source>) -> Result<(), BackupError> {
     file::check(source.into())
 }
 
-/// Loads a whole snapshot file, checks that this machine can restore it, and summarizes its contents.
+/// Loads a whole snapshot file, and summarizes its contents. Logs a warning if they are ahead of this machine's clock.
 ///
 /// # Cancel safety
 /// Changes nothing.
 pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> {
     let tree = file::load(source.into()).await?;
-    beginning::check_clock(&tree, Clock::wall_ms())?;
+    if let Err(behind) = beginning::check_clock(&tree, Clock::wall_ms()) {
+        tracing::warn!("{behind}; to restore this backup, correct the clock, or pass --trust-clock if it is right");
+    }
     Ok(Contents::of(&tree))
 }
 
@@ -142,14 +153,19 @@ pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> 
 ///
 /// # Cancel safety
 /// Leaves an empty directory.
-pub async fn restore(source: impl Into<Source>, data_dir: &Path, first: &FirstMember) -> Result<Begun, BackupError> {
+pub async fn restore(
+    source: impl Into<Source>,
+    data_dir: &Path,
+    first: &FirstMember,
+    clock: ClockPolicy,
+) -> Result<Begun, BackupError> {
     const COMMAND: &str = "quorate snapshot restore";
     first.check()?;
     // Check the directory first, because reading the file may take a long time.
     let dir = NewDir::begin(data_dir, COMMAND)?;
     let tree = file::load(source.into()).await?;
     let registrations = beginning::Registrations::of_backup(&tree);
-    beginning::begin(dir, tree, first, registrations).await
+    beginning::begin(dir, tree, first, registrations, clock).await
 }
 
 /// Creates the data directory of an empty ensemble's first member, unless the directory has an identity. Unlike in a
@@ -192,14 +208,19 @@ pub async fn look(data_dir: &Path) -> Result<Survivor, BackupError> {
 ///
 /// # Cancel safety
 /// Leaves either the old or the new contents in the directory.
-pub async fn recover(data_dir: &Path, first: &FirstMember) -> Result<(Begun, PathBuf), BackupError> {
+pub async fn recover(
+    data_dir: &Path,
+    first: &FirstMember,
+    clock: ClockPolicy,
+) -> Result<(Begun, PathBuf), BackupError> {
     const COMMAND: &str = "quorate recover";
     first.check()?;
     StoppedDir::roll_back(data_dir, COMMAND)?;
     let dir = StoppedDir::open(data_dir)?;
     let state = survivor::load(&dir).await?;
     survivor::refuse_majority(&dir, &state.members).await?;
-    let begun = beginning::begin(dir.begin_new(COMMAND)?, state.tree, first, beginning::Registrations::Retain).await?;
+    let begun =
+        beginning::begin(dir.begin_new(COMMAND)?, state.tree, first, beginning::Registrations::Retain, clock).await?;
     Ok((begun, dir.replace(COMMAND)?))
 }
 

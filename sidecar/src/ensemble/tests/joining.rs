@@ -229,7 +229,7 @@ async fn member_registered_only_in_its_snapshot_joins_and_needs_no_recovery() {
     let before = list();
     clear_joined_flag(&dir);
     let first = backup::FirstMember { member: MemberId(ended), peers: cluster.peers.clone() };
-    let refused = backup::recover(&dir, &first).await.map(drop).unwrap_err();
+    let refused = backup::recover(&dir, &first, backup::ClockPolicy::Check).await.map(drop).unwrap_err();
     assert!(refused.to_string().contains("recovery is not needed"), "{refused}");
     let mut fewer = cluster.peers.clone();
     fewer.remove(&MemberId(other));

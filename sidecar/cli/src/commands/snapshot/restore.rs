@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, builder::RangedI64ValueParser};
 use quorate_sidecar::{
     Voters,
-    internal::backup::{self, Begun, FirstMember},
+    internal::backup::{self, Begun, ClockPolicy, FirstMember},
 };
 use quorate_tree::MemberId;
 use serde::Serialize;
@@ -44,6 +44,11 @@ pub(crate) struct Restore {
     /// All members of the new ensemble, as in their --ensemble flag
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     ensemble: Voters,
+
+    /// Continue although the last write or the previous restore is ahead of this machine's clock. Check that clock
+    /// first: if it is behind, fencing tokens can go back
+    #[arg(long)]
+    trust_clock: bool,
 
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
@@ -84,13 +89,14 @@ const NOTES: [&str; 4] = [
 
 impl Restore {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self { file, data_dir, id, ensemble, output } = self;
+        let Self { file, data_dir, id, ensemble, trust_clock, output } = self;
         let peers = ensemble.iter().map(|(member, address)| (member, address.to_string())).collect();
         let first = FirstMember { member: MemberId(id), peers };
+        let clock = if trust_clock { ClockPolicy::Trust } else { ClockPolicy::Check };
         let progress = Progress::new("restoring the backup", Unit::Bytes);
         let restoring = async {
             let source = super::input::open(&file, &progress).await?;
-            Ok(progress.during(backup::restore(source, &data_dir, &first)).await?)
+            Ok(progress.during(backup::restore(source, &data_dir, &first, clock)).await?)
         };
         let begun = Stop::listen()?.or(print_warnings(restoring)).await?;
         Begin { id, list: &ensemble, begun: &begun, replaced: None }.show(output)

@@ -11,6 +11,7 @@ use crate::{
     exit::Failure,
     output::{self, Format},
     progress::{Progress, Unit},
+    telemetry::print_warnings,
 };
 
 /// Verify the integrity of a backup and show a summary of its contents
@@ -60,7 +61,7 @@ impl Verify {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let progress = Progress::new("verifying the backup", Unit::Bytes);
         let source = super::input::open(&self.file, &progress).await?;
-        let stored = Stored::from(progress.during(backup::verify(source)).await?);
+        let stored = Stored::from(print_warnings(progress.during(backup::verify(source))).await?);
         Ok(output::print(self.output, stored, |stored| stored.lines())?)
     }
 }
