@@ -17,7 +17,9 @@ use crate::paths::join;
 #[derive(Debug)]
 pub struct KeyStates<'a> {
     report: &'a ReplicaReport,
-    rejected: Vec<Key>,
+    rejected: BTreeSet<Key>,
+    /// The prefixes of the rejections that do not list their keys.
+    rejected_prefixes: Vec<Key>,
     /// Each with the nearest key that is in use.
     unbound: BTreeMap<Key, Option<&'a str>>,
     /// These three are indexed by [scope](Key::scope).
@@ -50,7 +52,7 @@ pub enum Effect {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum KeyState {
-    /// A live value that covers the key is invalid.
+    /// A live value that covers the key is invalid, and keeps an earlier value of the key.
     Rejected,
     /// The replica has not reported on the current revision.
     Pending,
@@ -84,9 +86,12 @@ impl<'a> KeyStates<'a> {
         let all = || report.unbound.iter();
         let scope = |key: &String| Key::parse(key).scope();
         let nearest = |key| all().find_map(|all| all.nearest.get(key)).map(String::as_str);
+        let listed = report.rejected.iter().filter_map(|rejection| rejection.keys.as_ref());
+        let unlisted = report.rejected.iter().filter(|rejection| rejection.keys.is_none());
         Self {
             report,
-            rejected: report.rejected.iter().map(|rejection| Key::parse(&rejection.prefix)).collect(),
+            rejected: listed.flatten().map(|key| Key::parse(key)).collect(),
+            rejected_prefixes: unlisted.map(|rejection| Key::parse(&rejection.prefix)).collect(),
             unbound: all().flat_map(|all| &all.keys).map(|key| (Key::parse(key), nearest(key))).collect(),
             unread: all().flat_map(|all| &all.unread).map(scope).collect(),
             overridden: all().flat_map(|all| &all.overridden).map(scope).collect(),
@@ -121,15 +126,17 @@ impl<'a> KeyStates<'a> {
     }
 
     fn state(&self, key: &Key, context: &str) -> KeyState {
-        let is_rejected = self.rejected.iter().any(|prefix| key.starts_with(prefix));
+        // The value can be of any age.
+        let listed = self.effect(key, |other| other == context, 0);
+        let is_hidden = matches!(listed, Some(Effect::Overridden | Effect::Shadowed));
+        let is_rejected =
+            self.rejected.contains(key) || self.rejected_prefixes.iter().any(|prefix| key.starts_with(prefix));
         let state = match self.report.state {
-            ReplicaState::Rejected if !is_rejected => ReplicaState::Applied,
+            ReplicaState::Rejected if is_hidden || !is_rejected => ReplicaState::Applied,
             state => state,
         };
         let complete = self.report.unbound.as_ref().map_or(0, |unbound| unbound.complete);
         let is_complete = self.report.contexts.iter().take(complete).any(|other| other == context);
-        // The value can be of any age.
-        let listed = self.effect(key, |other| other == context, 0);
         KeyState::of(state, listed.or((!is_complete).then_some(Effect::Unknown)))
     }
 }

@@ -216,10 +216,17 @@ impl<T> Drop for Shared<T> {
 struct State<T> {
     value: Arc<T>,
     revision: u64,
-    /// The error from settings that are newer than the value.
-    rejected: Option<(ConfigError, u64)>,
+    rejected: Option<Arc<Rejected>>,
     /// The numbers of accepted and of rejected values.
     counts: (u64, u64),
+}
+
+/// Invalid settings that are newer than the value.
+struct Rejected {
+    error: ConfigError,
+    report: Rejection,
+    /// The last settings that were valid.
+    valid: ConfigSnapshot,
 }
 
 impl<T> Clone for State<T> {
@@ -262,8 +269,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Subscriber for Shared<T> {
                 let revision = snapshot.revision();
                 tracing::warn!(%error, revision, "rejected new settings; keeping the last valid value until they are corrected");
                 self.metrics.count("quorate.config.rejected", &[]);
+                let current = state.borrow().clone();
+                let valid = current.rejected.map_or(before, |earlier| earlier.valid.clone());
+                let report = Rejection::new(&self.rules.prefix, snapshot.since(&valid), current.revision, &error);
                 state.send_modify(|state| {
-                    state.rejected = Some((error, revision));
+                    state.rejected = Some(Arc::new(Rejected { error, report, valid }));
                     state.counts.1 += 1;
                 });
             }
@@ -271,9 +281,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Subscriber for Shared<T> {
     }
 
     fn rejection(&self) -> Option<Rejection> {
-        let state = self.states.borrow();
-        let (error, revision) = state.rejected.as_ref()?;
-        Some(Rejection::new(&self.rules.prefix, *revision, state.revision, error))
+        self.states.borrow().rejected.as_ref().map(|rejected| rejected.report.clone())
     }
 
     fn close(&self) {
@@ -314,7 +322,7 @@ impl<T> Live<T> {
 
     /// Why the current settings were rejected, or `None` if they are valid.
     pub fn rejected(&self) -> Option<ConfigError> {
-        self.shared.states.borrow().rejected.as_ref().map(|(error, _)| error.clone())
+        self.shared.states.borrow().rejected.as_ref().map(|rejected| rejected.error.clone())
     }
 
     /// The configuration that the value comes from.
@@ -345,7 +353,10 @@ impl<T: Send + Sync + 'static> Live<T> {
                 let state = events.states.borrow_and_update().clone();
                 let counts = std::mem::replace(&mut events.counts, state.counts);
                 let rejected = state.rejected.filter(|_| state.counts.1 != counts.1);
-                let rejected = rejected.map(|(error, revision)| ConfigEvent::Rejected { error, revision });
+                let rejected = rejected.map(|rejected| ConfigEvent::Rejected {
+                    error: rejected.error.clone(),
+                    revision: rejected.report.revision,
+                });
                 if state.counts.0 != counts.0 {
                     events.pending = rejected;
                     let changed = ConfigEvent::Changed { value: state.value, revision: state.revision };

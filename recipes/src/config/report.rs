@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt as _, future::ready, stream};
 use quorate::{Client, Error};
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, contexts::is_history_root, key::Key};
+use super::{ConfigChange, ConfigError, contexts::is_history_root, key::Key};
 use crate::{
     mirror::read::{latest_zxid, walk},
     paths::{join, name, parent, readable_subtrees},
@@ -17,6 +17,8 @@ use crate::{
 
 /// The number of characters to which the reason of a rejection is cut.
 const REASON_MAX: usize = 1024;
+/// The total size of the keys that a rejection can list.
+const KEYS_BYTES_MAX: usize = 2048;
 
 /// What a replica reports about its settings. Each replica writes its own report, and it is not verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,12 +125,22 @@ pub struct Rejection {
     pub applied_revision: u64,
     /// The error message.
     pub reason: String,
+    /// The keys below the prefix that have changed since `applied_revision`. The values of the others are still in use.
+    /// It is `None` if they are too many, and for replicas up to version 0.8.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<Vec<String>>,
 }
 
 impl Rejection {
-    pub(super) fn new(prefix: &str, revision: u64, applied_revision: u64, error: &ConfigError) -> Self {
+    /// `change` leads from the settings in use to the rejected ones.
+    pub(super) fn new(prefix: &str, change: ConfigChange, applied_revision: u64, error: &ConfigError) -> Self {
+        let ConfigChange { added, changed, removed, revision } = change;
+        let parent = Key::parse(prefix);
+        let mut keys = [added, changed, removed].concat();
+        keys.retain(|key| Key::parse(key).starts_with(&parent));
+        let fits = keys.iter().map(String::len).sum::<usize>() <= KEYS_BYTES_MAX;
         let reason = error.to_string().chars().take(REASON_MAX).collect();
-        Self { prefix: prefix.to_owned(), revision, applied_revision, reason }
+        Self { prefix: prefix.to_owned(), revision, applied_revision, reason, keys: fits.then_some(keys) }
     }
 
     /// Whether a key is at or below the rejected prefix.

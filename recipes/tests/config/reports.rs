@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use quorate::{Acl, Client, Permissions};
-use quorate_recipes::config::{Config, ReplicaReport, ReplicaState, applications, replica_reports};
+use quorate_recipes::config::{
+    Config, KeyStates, KeySummary, ReplicaReport, ReplicaState, applications, replica_reports,
+};
+use quorate_testkit::timeouts;
 
 use super::{client, ensemble, live, next, orders, put, soon};
 
@@ -102,4 +105,68 @@ async fn settings_work_without_the_permission_to_report() {
 
     assert_eq!(next(&mut changes).await.added, ["a"]);
     assert_eq!(replica_reports(&client, "/config", None).await.unwrap(), []);
+}
+
+/// Waits until the only replica has rejected this revision.
+async fn rejecting(client: &Client, revision: u64) -> ReplicaReport {
+    let has_rejected = |report: &ReplicaReport| report.rejected.iter().any(|one| one.revision == revision);
+    reports_when(client, |reports| reports.iter().any(has_rejected)).await.remove(0)
+}
+
+fn state(report: &ReplicaReport, context: &str, key: &str) -> String {
+    KeySummary::of(key, &format!("/config/{context}"), &[KeyStates::new(report)]).to_string()
+}
+
+#[quorate_testkit::test]
+async fn only_keys_whose_values_are_not_in_use_are_rejected() {
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let client = client(&ensemble).await;
+    put(&client, "/config/orders/pool.max", 1).await;
+    let config = orders(&client).await;
+    let pool = live(&config).await;
+    config.edit().set("pool.hosts", "a").commit().await.unwrap();
+    let reject = async |key, value| {
+        let revision = config.edit().set(key, value).commit().await.unwrap();
+        let report = rejecting(&client, revision).await;
+        ["pool.max", "pool.hosts"].map(|key| state(&report, "orders", key))
+    };
+
+    assert_eq!(reject("pool.max", "many").await, ["1 rejected", "1 applied"]);
+    assert_eq!(reject("pool.hosts", "b").await, ["1 rejected", "1 rejected"], "a valid change is held back too");
+    assert_eq!(reject("pool.hosts", "${host:a}").await, ["1 rejected", "1 applied"]);
+    assert_eq!(reject("host", "c").await, ["1 rejected", "1 rejected"]);
+    assert_eq!(pool.load().hosts, ["a"]);
+}
+
+#[quorate_testkit::test]
+async fn a_value_that_an_invalid_one_hides_is_shadowed() {
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let client = client(&ensemble).await;
+    put(&client, "/config/orders/pool.max", 1).await;
+    let config = orders(&client).await;
+    let _pool = live(&config).await;
+
+    let revision = config.edit().profile("prod").set("pool.max", 0).commit().await.unwrap();
+
+    let report = rejecting(&client, revision).await;
+    assert_eq!(state(&report, "orders,prod", "pool.max"), "1 rejected");
+    assert_eq!(state(&report, "orders", "pool.max"), "1 shadowed");
+}
+
+#[quorate_testkit::test]
+async fn a_rejection_that_lists_no_keys_covers_its_prefix() {
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let client = client(&ensemble).await;
+    put(&client, "/config/orders/pool.max", 1).await;
+    let config = orders(&client).await;
+    let _pool = live(&config).await;
+
+    let edit = (0..200).fold(config.edit(), |edit, number| edit.set(format!("pool.hosts[{number}]"), "a"));
+    let revision = edit.set("pool.max", 0).commit().await.unwrap();
+
+    let report = rejecting(&client, revision).await;
+    // Earlier versions write the same report.
+    assert!(serde_json::json!(report.rejected[0]).get("keys").is_none(), "{report:?}");
+    assert_eq!(state(&report, "orders", "pool.max"), "1 rejected");
+    assert_eq!(state(&report, "orders", "pool.hosts[7]"), "1 rejected");
 }

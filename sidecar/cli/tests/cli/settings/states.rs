@@ -71,3 +71,20 @@ fn set_and_show_report_the_keys_that_have_no_effect() {
         assert_eq!(keys[key]["states"], json!({ state: 1 }), "{key}");
     }
 }
+
+#[test]
+fn show_does_not_mark_the_valid_sibling_of_an_invalid_key_as_rejected() {
+    let fixture = Fixture::start();
+    fixture.out(&["set", "bank", "limits.max-transfer=500"]);
+    let config = fixture.runtime.block_on(Config::spring(&fixture.client).application("bank").build()).unwrap();
+    let limits = config.live::<Limits>("limits").into_future().into_inner().unwrap();
+
+    fixture.run(&["set", "bank", "limits.daily-total=many"]);
+
+    let shown = eventually_blocking("the rejection", || {
+        Some(fixture.json(&["show", "bank"])).filter(|shown| shown["replicas"][0]["state"] == "rejected")
+    });
+    assert_eq!(limits.load().max_transfer, 500);
+    assert_eq!(shown["keys"]["limits.max-transfer"]["states"], json!({ "applied": 1 }));
+    assert_eq!(shown["keys"]["limits.daily-total"]["states"], json!({ "rejected": 1 }));
+}

@@ -361,6 +361,9 @@ pub(crate) mod contract {
         revision: u64,
         applied_revision: u64,
         reason: String,
+        /// The keys whose changes are not in use. If it is absent, that can be any key below the prefix.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        keys: Option<Vec<String>>,
     }
 
     pub(crate) fn describe(api: &mut Api) {

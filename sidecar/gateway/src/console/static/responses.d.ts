@@ -321,6 +321,7 @@ export type Registered = {
 
 export type Rejection = {
   applied_revision: number;
+  keys?: Array<string> | null;
   prefix: string;
   reason: string;
   revision: number;
