@@ -176,7 +176,10 @@ test('overridden, misspelled and applied keys have different states', async (t) 
   await demo.api('config', { application: 'payments', changes: [{ key: 'db.pool.max-sise', value: '5' }] });
   const page = await open(t, 'settings', 'payments');
 
-  await expectText(page.locator('h1'), '1 of 2 replicas of payments applied the current settings; 1 key is unused');
+  await expectText(
+    page.locator('h1'),
+    '2 of 2 replicas of payments applied the current settings; 1 overrides a key or needs a restart; 1 key is unused',
+  );
   await expectText(row(page, 'provider.retries'), '1 overridden 1 applied');
   await expectText(row(page, 'db.pool.max-sise'), '2 unused Did you mean db.pool.max-size?');
   await expectText(row(page, 'log.level'), '2 applied');

@@ -24,7 +24,7 @@ use crate::{
 ///
 /// Without an application, lists all applications. A replica's own defaults and environment variables are not shown.
 ///
-/// A replica is deviating if it overrides a key or needs a restart.
+/// A replica that has applied the settings is also deviating if it overrides a key or needs a restart.
 #[derive(Args, Debug)]
 pub(crate) struct Show {
     /// The application; `application` has the settings that all share
@@ -191,7 +191,7 @@ impl Show {
             Format::Table => {
                 let cells = |one: Summary| {
                     let [applied, pending, rejected, deviating] =
-                        [one.applied - one.deviating, one.pending, one.rejected, one.deviating].map(|n| n.to_string());
+                        [one.applied, one.pending, one.rejected, one.deviating].map(|n| n.to_string());
                     [one.application, one.profiles.join(","), applied, pending, rejected, deviating]
                 };
                 let head = ["APPLICATION", "PROFILES", "APPLIED", "PENDING", "REJECTED", "DEVIATING"];

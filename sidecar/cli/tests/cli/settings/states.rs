@@ -62,6 +62,9 @@ fn set_and_show_report_the_keys_that_have_no_effect() {
         "{table}"
     );
     assert_eq!(fixture.json(&["show"])[0]["deviating"], 1);
+    let list = fixture.out(&["show"]);
+    let row: Vec<_> = list.lines().nth(1).unwrap().split_whitespace().collect();
+    assert_eq!(row, ["bank", "eu", "1", "0", "0", "1"], "a deviating replica has applied the settings: {list}");
 
     let shared: Vec<_> = (0..200).map(|number| format!("other.key{number:03}=1")).collect();
     fixture.run(&["set", "application"].into_iter().chain(shared.iter().map(String::as_str)).collect::<Vec<_>>());

@@ -93,8 +93,12 @@ function verdict(at, application, uses) {
   if (rejected > 0) return [of(rejected), ' rejected the current settings'];
   // A shared setting is often meant for other applications.
   const unused = uses.filter((use) => use.application === at && Object.keys(use.states).join() === 'unused').length;
-  const remark = unused > 0 && `; ${plural(unused, 'key is', 'keys are')} unused`;
-  return [of(replicas - pending - deviating), ' applied the current settings', remark];
+  return [
+    of(replicas - pending),
+    ' applied the current settings',
+    deviating > 0 && `; ${plural(deviating, 'overrides a key or needs', 'override a key or need')} a restart`,
+    unused > 0 && `; ${plural(unused, 'key is', 'keys are')} unused`,
+  ];
 }
 
 /**
