@@ -87,7 +87,7 @@ def view_without_watches(bed: Testbed) -> None:
         _fill_watches(member)
         Caller(member).send("config?at=excess").receive().expect_refusal("watch")
 
-        # The view and its client both time out after 10 s. After this pause, the server finds both timers expired.
+        # The view gives up after 10 s. It must keep the cause even if that time passes during a pause.
         caller = Caller(member).send("config?at=late")
         time.sleep(9)
         member.pause(2)

@@ -16,7 +16,7 @@ mod freshness;
 pub(crate) mod read;
 mod root;
 
-use std::{path::Path, pin::pin, time::Duration};
+use std::{path::Path, time::Duration};
 
 use futures_util::{StreamExt, future::select_all};
 use quorate::{
@@ -269,29 +269,35 @@ impl Mirror {
             (true, _) if is_down() => Duration::ZERO,
             (true, limit) => limit.unwrap_or(OFFLINE_AFTER).min(OFFLINE_AFTER),
             (false, Some(limit)) => limit,
-            (false, None) => return self.settle_once().await,
+            (false, None) => return self.settle_once(&mut None).await,
         };
-        let mut settled = pin!(self.settle_once());
+        let mut refusal = None;
+        let mut settled = Box::pin(self.settle_once(&mut refusal));
         loop {
             match client.within(after, &mut settled).await {
                 Some(result) => return result,
                 // A slow member will still return the nodes or deny the read.
                 None if would_start_empty && client.state().is_connected() => after = OFFLINE_AFTER,
-                None => return Err(Error::Timeout { op: "watch", after, ambiguous: false }),
+                None => break,
             }
         }
+        drop(settled);
+        Err(refusal.unwrap_or(Error::Timeout { op: "watch", after, ambiguous: false }))
     }
 
-    async fn settle_once(&mut self) -> quorate::Result<()> {
+    /// While it retries, `refusal` has the last error if that came from a server at one of its limits.
+    async fn settle_once(&mut self, refusal: &mut Option<Error>) -> quorate::Result<()> {
         let mut delays = self.subtrees.client.retry_policy().delays();
         loop {
-            match self.next().await {
+            *refusal = match self.next().await {
                 Step::Settled => return Ok(()),
-                Step::Suspended => {}
-                Step::Failed(error) if error.is_retryable() && delays.next_delay().is_some() => {}
+                Step::Suspended => None,
+                Step::Failed(error) if error.is_retryable() && delays.next_delay().is_some() => {
+                    matches!(error, Error::Busy { .. }).then_some(error)
+                }
                 Step::Failed(error) => return Err(error),
                 Step::Ended => return Err(Error::Closed),
-            }
+            };
         }
     }
 

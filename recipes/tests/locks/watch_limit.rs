@@ -1,8 +1,8 @@
 //! Holders and observers whose server refuses further watches.
 
 use futures_util::{StreamExt, future::join_all};
-use quorate::{Client, CreateMode, DataEvent, Error, LostReason, WatchStream};
-use quorate_recipes::{Election, Mutex, election::LeaderEvent};
+use quorate::{Client, CreateMode, DataEvent, Error, LostReason, RetryPolicy, WatchStream};
+use quorate_recipes::{Config, Election, Mutex, config::ConfigError, election::LeaderEvent};
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::timeouts;
 
@@ -66,4 +66,18 @@ async fn observer_follows_the_leader() {
 
     leadership.resign().await.unwrap();
     assert_eq!(next().await, LeaderEvent::NoLeader);
+}
+
+#[quorate_testkit::test]
+async fn view_that_runs_out_of_time_reports_the_watch_limit() {
+    let ensemble = timeouts::ensemble(1).memory_limit(32 << 20).start().await.unwrap();
+    // With such short delays, the time runs out between two attempts of the view.
+    let delay = Duration::from_millis(1);
+    let policy = RetryPolicy::builder().initial(delay).max(delay).max_elapsed(Duration::from_secs(10));
+    let reader = Client::builder(ensemble.endpoints()).retry(policy.build().unwrap()).connect().await.unwrap();
+    let _watches = exhaust_watches(&reader).await;
+
+    let error = Config::spring(&reader).application("orders").await.unwrap_err();
+
+    assert!(matches!(&error, ConfigError::Client(error) if matches!(**error, Error::Busy { .. })), "{error}");
 }

@@ -17,9 +17,8 @@ use std::{
     time::Duration,
 };
 
-use axum::http::StatusCode;
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate::Client;
 use quorate_recipes::discovery::Freshness;
@@ -69,7 +68,8 @@ pub trait Source: Sized + Send + 'static {
     /// Names the data of `key` in an error, after "cannot read".
     fn describe(key: &str) -> String;
 
-    /// Starts watching the data that `key` names.
+    /// Starts watching the data that `key` names. It must limit its own time, so that it can fail with its last error. A
+    /// recipe's view does that with the client's retry policy.
     fn open(client: &Client, key: &str) -> impl Future<Output = Result<Self, ApiError>> + Send;
 
     /// Returns the zxid-based revision, or 0 if there is none, and the current value.
@@ -476,18 +476,17 @@ struct Output<T> {
     refreshing: Vec<oneshot::Sender<()>>,
 }
 
-/// Fails if the server has no space to watch `roots`. A source only keeps retrying in that case.
-async fn check_watch_limit(client: &Client, roots: Vec<String>) -> Result<(), ApiError> {
-    let mut watches: Vec<_> = roots.iter().map(|root| client.watch(root).recursive()).collect();
-    for watch in &mut watches {
-        match timeout(REQUEST_TIMEOUT / 10, watch.next()).await {
-            Ok(Some(Ok(_))) => {}
-            Ok(Some(Err(error @ quorate::Error::Busy { .. }))) => return Err(error.into()),
-            // The caller reports its own timeout.
-            _ => break,
-        }
-    }
-    Ok(())
+/// Limits the time of a step in the opening of a view, which can take many requests.
+pub(crate) async fn in_time<S: Source, T>(
+    key: &str,
+    step: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    timeout(REQUEST_TIMEOUT, step).await.unwrap_or_else(|_| {
+        Err(ApiError::unavailable(format!(
+            "timed out after {REQUEST_TIMEOUT:?} reading {} from the replica; retry later",
+            S::describe(key)
+        )))
+    })
 }
 
 /// The task of a view. Its indexes start at `permissions`, because a grant changes the value without changing a node.
@@ -502,23 +501,10 @@ async fn follow<S: Source>(
     // The revision of a view without nodes does not show when they were deleted.
     let opened_at = host.status().status.zxid.0;
     let empty_bytes = VIEW_BYTES + ROOT_BYTES * S::roots(key).len().saturating_sub(1);
-    let open = async {
-        let inputs = Inputs::of::<S>(host, client, key).await?;
-        let bytes = inputs.check()?;
-        account.resize(|_| empty_bytes + bytes)?;
-        Ok::<_, ApiError>((S::open(client, key).await?, inputs))
-    };
-    let opened = timeout(REQUEST_TIMEOUT, open).await.unwrap_or_else(|_| {
-        Err(ApiError::unavailable(format!(
-            "timed out after {REQUEST_TIMEOUT:?} reading {} from the replica; retry later",
-            S::describe(key)
-        )))
-    });
-    // At the watch limit, either this timeout or that of the client ends the wait.
-    if opened.as_ref().is_err_and(|error| error.status() == StatusCode::SERVICE_UNAVAILABLE) {
-        check_watch_limit(client, S::roots(key)).boxed().await?;
-    }
-    let (mut source, inputs) = opened?;
+    let inputs = in_time::<S, _>(key, Inputs::of::<S>(host, client, key)).await?;
+    let loading_bytes = inputs.check()?;
+    account.resize(|_| empty_bytes + loading_bytes)?;
+    let mut source = S::open(client, key).await?;
     let closed = client.shutdown_token();
     let mut last: Option<Arc<Snapshot<S::Value>>> = None;
     loop {

@@ -212,3 +212,31 @@ async fn load_covers_all_servers_and_names_those_that_do_not_respond() {
 
     assert!(load(&member).await.1.contains("cannot measure member 3"));
 }
+
+#[quorate_testkit::test]
+async fn view_at_the_watch_limit_is_refused_with_that_limit() {
+    let h = Harness::with(timeouts::ensemble(1).memory_limit(32 << 20), |_, _| {}).await;
+    let mut client = h.client().await;
+    let mut watches = Vec::new();
+    // Ever shorter paths use up the rest of the limit.
+    for length in [3000, 300, 5] {
+        let mut is_new_session = false;
+        loop {
+            let mut watch = client.watch(&format!("/{:0length$}", watches.len())).data();
+            if watch.next().await.unwrap().is_ok() {
+                watches.push((client.clone(), watch));
+                is_new_session = false;
+            } else if is_new_session {
+                break;
+            } else {
+                // A part of the limit is reserved for sessions with few watches.
+                client = h.client().await;
+                is_new_session = true;
+            }
+        }
+    }
+
+    for view in ["config?at=orders", "config/contexts?at=orders", "instances?at=orders", "services"] {
+        assert_limit(&h.http(1).get(&format!("/api/v1/{view}")).await, "watch limit");
+    }
+}

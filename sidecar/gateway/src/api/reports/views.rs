@@ -25,7 +25,7 @@ use crate::{
     error::ApiError,
     inputs::Inputs,
     sources::Configuration,
-    views::{Snapshot, Source},
+    views::{Snapshot, Source, in_time},
 };
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -121,11 +121,14 @@ impl<R: Reader> Source for Polled<R> {
             digest: 0,
             pause: R::PAUSE_MIN,
         };
-        let report = match poller.read().await.map_err(api_error) {
-            Err(error) if error.code() != "forbidden" => return Err(error),
-            report => report.map(Arc::new),
+        let first_reading = async move {
+            let report = match poller.read().await.map_err(api_error) {
+                Err(error) if error.code() != "forbidden" => return Err(error),
+                report => report.map(Arc::new),
+            };
+            Ok(Self { poller, report, revision: zxid(client).await? })
         };
-        Ok(Self { poller, report, revision: zxid(client).await? })
+        in_time::<Self, _>(key, first_reading).await
     }
 
     fn read(&self) -> (u64, Self::Value) {
