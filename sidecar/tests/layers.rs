@@ -12,12 +12,13 @@ use std::{
 /// Top to bottom. A layer may import only from itself and from lower layers.
 const LAYERS: [&str; 5] = ["front", "session", "ensemble", "replica", "storage"];
 /// The folders and files of `src/ensemble`, top to bottom, as in ARCHITECTURE.md. Each may import only from later rows.
-const ENSEMBLE_LAYERS: [&[&str]; 13] = [
+const ENSEMBLE_LAYERS: [&[&str]; 14] = [
     &["start"],
     &["dispatch", "observer"],
     &["feed"],
     &["handle"],
-    &["forward", "health", "membership"],
+    &["membership"],
+    &["forward", "health"],
     &["leader"],
     &["raft"],
     &["backup", "peers", "topology"],

@@ -342,7 +342,7 @@ impl Ensemble {
             return hand_over.run_to_completion(to).await;
         }
         let step_down = StepDown { view: view.clone(), hand_over: hand_over.clone() };
-        let Some(successor) = step_down.successor() else { return Ok(()) };
+        let Some(successor) = step_down.successor(|_| true) else { return Ok(()) };
         hand_over.run(successor).await
     }
 

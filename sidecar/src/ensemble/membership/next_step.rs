@@ -55,8 +55,8 @@ pub(crate) enum Step {
     AddLearner(u64),
     /// Replaces the set of voters.
     SetVoters(BTreeSet<u64>),
-    /// Transfers leadership to this member, because the current leader is being removed.
-    HandOver(u64),
+    /// Transfers leadership to one of these members, because the current leader is being removed.
+    HandOver(BTreeSet<u64>),
     /// Removes a learner that is not in the desired membership.
     RemoveLearner(u64),
 }
@@ -94,10 +94,9 @@ impl View {
         if next == *voters || is_smaller || !self.has_majority(&next) {
             return None;
         }
-        if !next.contains(&self.leader)
-            && let Some(successor) = staying.iter().find(|member| self.keeps_up(**member))
-        {
-            return Some(Step::HandOver(*successor));
+        let eligible: BTreeSet<u64> = staying.into_iter().filter(|member| self.keeps_up(*member)).collect();
+        if !next.contains(&self.leader) && !eligible.is_empty() {
+            return Some(Step::HandOver(eligible));
         }
         let next: BTreeSet<u64> = next.into_iter().chain([self.leader]).collect();
         // Do not pass through two voters, because the loss of either would stop all writes.
@@ -202,9 +201,11 @@ mod tests {
                     self.learners.retain(|member| !next.contains(member));
                     self.voters = next;
                 }
-                Step::HandOver(to) => {
-                    assert!(self.voters.contains(&to) && self.holds_votes(to), "{to} cannot lead");
-                    self.leader = to;
+                Step::HandOver(eligible) => {
+                    for to in eligible {
+                        assert!(self.voters.contains(&to) && self.holds_votes(to), "{to} cannot lead");
+                        self.leader = to;
+                    }
                 }
             }
             assert!(self.voters.contains(&self.leader), "a leader has removed itself");
@@ -297,7 +298,7 @@ mod tests {
 
         assert_eq!(lagging(three_of(&[1, 2, 3], &[1, 2, 3, 4], &[]), 4), None);
         assert_eq!(lagging(three_of(&[1, 2, 3], &[1, 2], &[]), 2), None);
-        assert_eq!(lagging(three_of(&[1, 2, 3, 4], &[2, 3, 4], &[]), 2), Some(Step::HandOver(3)));
+        assert_eq!(lagging(three_of(&[1, 2, 3, 4], &[2, 3, 4], &[]), 2), Some(Step::HandOver([3, 4].into())));
     }
 
     #[test]
@@ -311,8 +312,8 @@ mod tests {
 
     #[test]
     fn leader_transfers_leadership_before_its_removal() {
-        assert_eq!(three_of(&[1, 2, 3], &[2, 3], &[]).next_step(), Some(Step::HandOver(2)));
+        assert_eq!(three_of(&[1, 2, 3], &[2, 3], &[]).next_step(), Some(Step::HandOver([2, 3].into())));
         assert_eq!(three_of(&[1], &[2], &[]).next_step(), Some(Step::SetVoters([1, 2].into())));
-        assert_eq!(three_of(&[1, 2], &[2], &[]).next_step(), Some(Step::HandOver(2)));
+        assert_eq!(three_of(&[1, 2], &[2], &[]).next_step(), Some(Step::HandOver([2].into())));
     }
 }

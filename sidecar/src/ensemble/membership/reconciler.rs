@@ -31,6 +31,7 @@ use crate::{
     ensemble::{
         codec::{log_id_of, types::Membership},
         config::Timing,
+        health::step_down::StepDown,
         identity::{MemberIdentity, list::Addresses, registered_disks::RegisteredDisks},
         leader::{queue::LeaderHandle, transfer::LeadershipTransfer},
         leadership::Leadership,
@@ -56,6 +57,8 @@ pub(crate) struct MembershipReconciler {
     pub(crate) leader: LeaderHandle,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) hand_over: LeadershipTransfer,
+    /// Chooses the successor of a leader that is being removed.
+    pub(crate) step_down: StepDown,
     pub(crate) timing: Timing,
     /// The feature level of a new ensemble whose members all support it.
     pub(crate) initial_level: u32,
@@ -228,9 +231,11 @@ impl MembershipReconciler {
                 info!(?voters, "changing the set of voters");
                 self.set_voters(term, voters).await
             }
-            Some(Step::HandOver(to)) => {
-                info!(to, "transferring leadership because this member is being removed");
-                let Ok(to) = u8::try_from(to).map(MemberId) else { return false };
+            Some(Step::HandOver(eligible)) => {
+                let Some(to) = self.step_down.successor(|member| eligible.contains(&member.0.into())) else {
+                    return false;
+                };
+                info!(to = to.0, "transferring leadership because this member is being removed");
                 if let Err(error) = self.hand_over.run(to).await {
                     warn!(%error, "failed to transfer leadership before removing this member; retrying");
                 }

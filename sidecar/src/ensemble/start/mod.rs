@@ -388,6 +388,7 @@ impl Member {
             leader: self.hand_over.leader.clone(),
             leadership: self.view.leadership.clone(),
             hand_over: self.hand_over.clone(),
+            step_down: StepDown { view: self.view.clone(), hand_over: self.hand_over.clone() },
             timing: self.timing,
             initial_level: self.config.initial_level,
         };

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::ensemble::{
     codec::{command::decode_batch, types::BatchBytes},
+    health::step_down::StepDown,
     identity::registered_disks::RegisteredDisks,
     leader::{queue::LeaderHandle, task::LeaderTask},
     leadership::Leadership,
@@ -182,6 +183,7 @@ async fn disk_registration_is_retried_if_the_leader_task_starts_late() {
         disks,
         links: parts.links.clone(),
         hand_over: parts.hand_over.clone(),
+        step_down: StepDown { view: parts.view.clone(), hand_over: parts.hand_over.clone() },
         leader,
         leadership: parts.view.leadership.clone(),
         timing: parts.hand_over.timing,

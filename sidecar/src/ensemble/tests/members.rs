@@ -216,3 +216,23 @@ async fn invalid_and_outdated_membership_changes_are_rejected() {
     assert!(matches!(change(&[(1, "a:1")], zero).await, Err(MembersError::Outdated { .. })));
     cluster.stop().await;
 }
+
+#[quorate_testkit::test]
+async fn removed_leader_is_succeeded_by_a_remaining_member_with_a_healthy_disk() {
+    let cluster = Cluster::started(5).await;
+    let leader = cluster.leader().await;
+    let [full, removed, also_full, healthy] = cluster.followers(leader)[..] else { panic!("there are four followers") };
+    for member in [full, also_full] {
+        cluster.member(member).ensemble.disk_space().set_nearly_full(true).unwrap();
+    }
+    let free_space = &cluster.member(leader).ensemble.voter().unwrap().view.free_space;
+    cluster.eventually("the low disk reports", || (free_space.low_members().len() == 2).then_some(())).await;
+    let term = cluster.member(leader).status().term;
+
+    cluster.want(leader, &[full, also_full, healthy]).await;
+
+    let status = || cluster.member(healthy).status();
+    let successor = cluster.eventually("a successor", || status().leader.filter(|now| now.0 != leader)).await;
+    assert_eq!((successor.0, status().term), (healthy, term + 1), "member {removed} is being removed too");
+    cluster.stop().await;
+}

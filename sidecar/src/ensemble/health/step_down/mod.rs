@@ -46,10 +46,10 @@ impl StepDown {
         stop.run_until_cancelled(check).await;
     }
 
-    /// The member that should lead next; `None` if this one is not the leader, or no other voter responds.
-    pub(crate) fn successor(&self) -> Option<MemberId> {
+    /// The member that should lead next; `None` if this one is not the leader, or no eligible voter responds.
+    pub(crate) fn successor(&self, is_eligible: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         let leadership = *self.view.leadership.borrow();
-        self.situation(leadership.term, false).successor().filter(|_| leadership.leads)
+        self.situation(leadership.term, false).successor(is_eligible).filter(|_| leadership.leads)
     }
 
     async fn step_down(&self, term: u64, reason: Reason, successor: MemberId) {

@@ -73,12 +73,12 @@ impl Situation {
             }
             Disk::Stalled | Disk::NearlyFull | Disk::Healthy => return None,
         };
-        Some((reason, self.successor()?))
+        Some((reason, self.successor(|_| true)?))
     }
 
-    /// The member that should lead next, if any responds.
-    pub(super) fn successor(&self) -> Option<MemberId> {
-        best(self.followers.iter())
+    /// The eligible member that should lead next, if any responds.
+    pub(super) fn successor(&self, is_eligible: impl Fn(MemberId) -> bool) -> Option<MemberId> {
+        best(self.followers.iter().filter(|follower| is_eligible(follower.member)))
     }
 
     /// Whether a follower is near enough to a quorum. This leader does not count, because it may be unreachable.
@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn successor_has_the_best_disk_then_the_longest_log_then_the_latest_response() {
-        let successor = |followers: &[Follower]| situation(3, Healthy, followers).successor().map(|member| member.0);
+        let successor =
+            |followers: &[Follower]| situation(3, Healthy, followers).successor(|_| true).map(|member| member.0);
         let ahead = Follower { matched: Some(8), ..follower(3) };
 
         assert_eq!(successor(&[follower(2), follower(3)]), Some(2));
