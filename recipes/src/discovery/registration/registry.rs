@@ -201,6 +201,26 @@ impl Registry {
         instance.ok_or(DiscoveryError::NotFound { path })
     }
 
+    /// Removes the status override of an instance that is not registered, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the name or the id is invalid, or if the ensemble rejects a request.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the override may still be removed.
+    #[doc(hidden)]
+    pub async fn remove_override(&self, service: &str, id: &str) -> Result<(), DiscoveryError> {
+        let service = service.trim_start_matches('/');
+        check_names(service, id)?;
+        let path = self.override_path(service, id);
+        self.client.sync(&path).await?;
+        if self.client.exists(&path).await?.is_some() {
+            let about = format!("{service}/{id} {}", Status::Up.as_str());
+            audited(Action::SetInstanceStatus, &about, overrides::write(&self.client, &path, None)).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes the node of any instance as a deregistration, so that views [drop it immediately][grace]. Returns whether
     /// the node existed. A [`Registration`] that is still active creates it again.
     ///

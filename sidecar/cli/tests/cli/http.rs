@@ -3,7 +3,8 @@
 use std::{
     convert::Infallible,
     fs,
-    net::{TcpListener, UdpSocket},
+    io::{self, Write as _},
+    net::{TcpListener, TcpStream, UdpSocket},
     path::Path,
     process::Command,
     time::Duration,
@@ -19,7 +20,7 @@ use quorate_tls::authority::{Authority, Request};
 use serde_json::{Value, json};
 
 use crate::{
-    process::{free_port, http_get, quorate, run, start},
+    process::{eventually_blocking, free_port, http_get, quorate, run, start},
     timeouts,
 };
 
@@ -175,6 +176,39 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     ];
     assert_eq!(actions.collect::<Vec<_>>(), expected);
     assert!(!log.contains("secret"));
+}
+
+#[test]
+fn consul_registrations_are_audited_only_if_they_end_maintenance_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let flags = ["--http-addr", &address, "--audit=access", "--audit-file=audit.log"];
+    let mut member = start(&mut serve(dir.path(), &flags));
+    member.err("ready");
+    let put = |route: &str, body: &str| {
+        let mut stream = TcpStream::connect(&address).unwrap();
+        let head =
+            format!("PUT /v1/agent/service/{route} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+        let response = io::read_to_string(stream).unwrap();
+        assert!(response.starts_with("HTTP/1.0 200"), "{route}: {response}");
+    };
+
+    put("register", r#"{"Name": "orders", "ID": "a", "Address": "127.0.0.1", "Port": 1}"#);
+    put("deregister/a", "");
+    put("register", r#"{"Name": "orders", "ID": "b", "Address": "127.0.0.1", "Port": 2}"#);
+    put("maintenance/b?enable=true", "");
+    put("deregister/b", "");
+
+    let done = |status: &str| json!([format!("orders/b@127.0.0.1 {status}"), "done"]);
+    let actions = eventually_blocking("the end of maintenance mode is recorded", || {
+        let log = fs::read_to_string(dir.path().join("audit.log")).ok()?;
+        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let lines = lines.filter(|line| line["op"] == "set_instance_status");
+        let actions: Vec<_> = lines.map(|line| json!([line["about"], line["result"]])).collect();
+        actions.contains(&done("UP")).then_some(actions)
+    });
+    assert_eq!(actions, [done("OUT_OF_SERVICE"), done("UP")]);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use quorate::{Error, SessionId};
 use quorate_recipes::discovery::{
-    Discovery, DiscoveryError, Instance, InstanceBuilder, OnConflict, Registration, Registry, Status,
+    Discovery, DiscoveryError, Instance, InstanceBuilder, OnConflict, Registration, Registry,
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
@@ -195,8 +195,8 @@ fn is_remote(origin: &Origin) -> bool {
 /// Removes the status override of an instance that is not registered: in Consul, maintenance mode ends with the
 /// registration. An override that the caller may not remove is an operator's, and stays.
 pub(super) async fn end_maintenance(client: &Pooled, (service, id): &Key) -> Result<(), ApiError> {
-    match Registry::spring(client).set_status(service, id, Status::Up).await {
-        Ok(_) | Err(DiscoveryError::NotFound { .. }) => Ok(()),
+    match Registry::spring(client).remove_override(service, id).await {
+        Ok(()) => Ok(()),
         Err(DiscoveryError::Client(error)) if matches!(*error, Error::NoAuth { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
