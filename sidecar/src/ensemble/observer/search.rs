@@ -202,7 +202,14 @@ impl Search {
             let candidate = answer.map_err(|status| format!("{}: {}", target.name, truncate(status.message())))?;
             let ours = self.view.lineage.lock().ensemble_id;
             let name = self.name_to_confirm(&target);
-            self.parts.sockets.names.check_ensemble(name, target.at, ours, candidate.offer.ensemble_id).await?;
+            let theirs = candidate.offer.ensemble_id;
+            if !self.parts.sockets.names.accepts(name, target.at, ours, theirs).await {
+                return Err(format!(
+                    "{name}: ignoring ensemble {theirs:016x} at the last known address {}; to follow a restore or \
+                     recovery, --join must resolve to a member of the new ensemble",
+                    target.at
+                ));
+            }
             Ok(Finding::Candidate(Box::new(candidate)))
         };
         Some(lookup.boxed())

@@ -37,7 +37,13 @@ pub(crate) async fn ask_at(
                 let connector = sockets.connector_to_any(address, at);
                 let answer = handshake_with_any(connector, identity.handshake(None, 0), within).await;
                 let answer = answer.map_err(|status| format!("{address}: {}", truncate(status.message())))?;
-                sockets.names.check_ensemble(address, at, identity.ensemble_id(), answer.ensemble_id).await?;
+                let theirs = answer.ensemble_id;
+                if !sockets.names.accepts(address, at, identity.ensemble_id(), theirs).await {
+                    return Err(format!(
+                        "{address}: ignoring ensemble {theirs:016x} at the last known address {at}, which DNS does not \
+                         confirm; check the DNS record"
+                    ));
+                }
                 Ok(answer)
             };
             join_all(resolved.into_iter().take(ADDRESSES_PER_NAME_MAX).map(handshake)).await

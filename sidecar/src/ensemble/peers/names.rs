@@ -35,22 +35,10 @@ impl HostNames {
         name
     }
 
-    /// Rejects a server of another ensemble than `ours` at an address that `name` no longer resolves to. An id of 0 means
-    /// that the server belongs to no ensemble yet.
-    pub(crate) async fn check_ensemble(
-        &self,
-        name: &str,
-        at: SocketAddr,
-        ours: u64,
-        theirs: u64,
-    ) -> Result<(), String> {
-        if [0, ours].contains(&theirs) || self.get(name).confirms(at).await {
-            return Ok(());
-        }
-        Err(format!(
-            "{name}: ignoring ensemble {theirs:016x} at the last known address {at}, which DNS does not confirm; check \
-             the DNS record"
-        ))
+    /// Whether a server of the ensemble `theirs` counts. One of another ensemble than `ours` does so only at an address that
+    /// `name` still resolves to. An id of 0 means that the server belongs to no ensemble yet.
+    pub(crate) async fn accepts(&self, name: &str, at: SocketAddr, ours: u64, theirs: u64) -> bool {
+        [0, ours].contains(&theirs) || self.get(name).confirms(at).await
     }
 
     /// Describes the first slow or failing lookup, and repeats it so that the warning clears when DNS recovers.

@@ -79,7 +79,8 @@ async fn check_observer(
     mislead(&observer, &name, address).await;
 
     let upstream = || observer.status().upstream.unwrap();
-    let has_decided = || upstream().map_or_else(|reason| reason.contains("DNS does not confirm"), |_| true);
+    let advice = "--join must resolve to a member of the new ensemble";
+    let has_decided = || upstream().map_or_else(|reason| reason.contains(advice), |_| true);
     settings.eventually("a decision", || has_decided().then_some(())).await;
     assert_eq!(observer.status().ensemble_id, original.ensemble_id);
 
