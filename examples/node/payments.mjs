@@ -27,8 +27,11 @@ app.post('/payments/:order', async (request, response) => {
 });
 
 app.use(/** @type {express.ErrorRequestHandler} */ ((error, _request, response, next) => {
-  if (error instanceof QuorateError) response.status(error.status).json({ error: error.publicMessage });
-  else next(error);
+  if (!(error instanceof QuorateError)) return next(error);
+  const { status, publicMessage } = error;
+  // This header lets Quorate's callers retry a PUT or DELETE.
+  if (status === 503) response.set('Retry-After', '1');
+  response.status(status).json({ error: publicMessage });
 }));
 
 const server = app.listen(port, process.env.HOST ?? '0.0.0.0');

@@ -44,7 +44,8 @@ async def place_order(order_id: int) -> dict[str, object]:
             # Store the token with the order, so that the database can reject a former holder.
             return {"token": lock.token, "payment": response.raise_for_status().json()}
     except quorate.QuorateError as error:
-        raise HTTPException(error.status, error.public_message) from error
+        # Retry-After lets Quorate's callers retry a PUT or DELETE.
+        raise HTTPException(error.status, error.public_message, {"Retry-After": "1"} if error.status == 503 else None) from error
 
 
 if __name__ == "__main__":

@@ -128,7 +128,10 @@ def request(port: int, method: str, path: str) -> int | None:
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=40)) as connection:
         try:
             connection.request(method, path)
-            return connection.getresponse().status
+            response = connection.getresponse()
+            if method == "POST":
+                assert (response.status == 503) == ("Retry-After" in response.headers), "only an unavailable lock invites a retry"
+            return response.status
         except ConnectionError:
             return None
 
@@ -241,7 +244,7 @@ def main(quorate: str, guide: str = f"{ROOT}/docs/guides/without-the-starter.md"
         build(text, directory)
         sql(SCHEMA)
         address = f"{directory}/client.sock"
-        start("ensemble", quorate, "dev", "--port-base", str(PORT_BASE), "--client-socket", address, TMPDIR=str(directory))
+        ensemble = start("ensemble", quorate, "dev", "--port-base", str(PORT_BASE), "--client-socket", address, TMPDIR=str(directory))
         # The Unix socket has crash detection, so the test depends on the crash delay in the guide's command.
         environment = dict(re.findall(r"^(QUORATE_CRASH_DELAY)=(\w+)", text, re.MULTILINE))
         environment["QUORATE_ENDPOINT"] = f"unix://{address}"
@@ -254,6 +257,8 @@ def main(quorate: str, guide: str = f"{ROOT}/docs/guides/without-the-starter.md"
         test_fault_during_commit("disconnect", PORTS[1])
         listen = f"127.0.0.1:{DEFAULT_SIGNALS_PORT}"
         test_default_signals(start("default-signals", f"{TARGET}/debug/default_signals", LISTEN=listen, **environment))
+        ensemble.kill()
+        assert request(PORTS[2], "POST", "/transfers/3/4/5") == 503, "the lock is unavailable without the ensemble"
 
 
 if __name__ == "__main__":

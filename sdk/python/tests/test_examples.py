@@ -71,6 +71,30 @@ def test_examples_call_each_other_and_leave_with_their_last_worker(sidecar: Side
         assert sidecar.cli("ls", f"/services/{service}").split() == []
 
 
+@pytest.mark.parametrize(
+    ("command", "route"), [((sys.executable, ORDERS), "orders"), (("node", PAYMENTS), "payments")], ids=["orders", "payments"]
+)
+def test_only_an_unavailable_lock_is_answered_with_retry_after(own_sidecar: Sidecar, command: tuple[str | Path, ...], route: str) -> None:
+    programs, port = Programs(own_sidecar), free_port()
+    http = httpx.Client(base_url=f"http://127.0.0.1:{port}", trust_env=False, timeout=30)
+
+    def call() -> tuple[int, str | None] | None:
+        try:
+            response = http.post(f"/{route}/1")
+        except httpx.TransportError:
+            return None
+        return response.status_code, response.headers.get("Retry-After")
+
+    own_sidecar.post("locks/acquire", id=route, path=f"/locks/{route}/1", ttl_ms=40_000)
+    try:
+        programs.start(*command, HOST="127.0.0.1", PORT=str(port))
+        eventually(lambda: call() == (409, None))
+        own_sidecar.stop(signal.SIGKILL)
+        assert call() == (503, "1")
+    finally:
+        programs.kill()
+
+
 def exists(pid: int) -> bool:
     try:
         os.kill(pid, 0)
