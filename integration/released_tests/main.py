@@ -16,8 +16,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", workspace.ROOT / "target")).res
 WORKSPACE = TARGET / "workspace"
 LIST = Path(__file__).with_name("releases.toml")
 SUITES = [*workspace.PACKAGES, *suites.LIBRARY_PARTS]
-REGRESSION = "known regression"
-KINDS = ["internal detail", "corrected result", "allowed change", REGRESSION]
+KINDS = ["internal detail", "corrected result", "allowed change"]
 
 
 @dataclass(frozen=True)
@@ -49,9 +48,6 @@ def main(arguments: list[str]) -> int:
     print()
     for release, suite in selection:
         problems += judge(release, suite, [entry for entry in exceptions if (entry.release, entry.suite) == (release, suite)])
-    for entry in exceptions:
-        if entry.kind == REGRESSION and (entry.release, entry.suite) in selection:
-            print(f"\n!!! KNOWN REGRESSION: {entry.release} {entry.suite}: {entry.test}\n!!! {entry.reason}")
     for problem in problems:
         print(f"\nFAILED: {problem}")
     return 1 if problems else 0

@@ -44,7 +44,7 @@ async fn abandon(locks: &Locks, key: u32, work: impl Future<Output = ()> + Send 
 }
 
 #[quorate_testkit::test]
-async fn work_runs_on_the_runtime_of_its_caller() {
+async fn work_leaves_the_runtime_of_its_caller_only_if_an_app_runs_on_another() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
     let locks = locks(&client);
