@@ -1,5 +1,7 @@
 //! Holders and observers whose server refuses further watches.
 
+use std::time::Duration;
+
 use futures_util::{StreamExt, future::join_all};
 use quorate::{Client, CreateMode, DataEvent, Error, LostReason, RetryPolicy, WatchStream};
 use quorate_recipes::{Config, Election, Mutex, config::ConfigError, election::LeaderEvent};
