@@ -5,6 +5,7 @@ use quote::quote;
 use syn::{ItemFn, MetaNameValue, Token, parse_macro_input, punctuated::Punctuated};
 
 /// Declares a test that runs on the simulated machine. The function may be `async`, and may return a `Result`.
+/// It cannot have the attribute `should_panic`.
 ///
 /// Each argument calls the method of `quorate_testkit::runner::Test` that has its name.
 ///

@@ -16,5 +16,8 @@ extern "C" fn begin_if_requested() {
     let seed = seed.parse().expect("the test kit passes a number");
     // SAFETY: there is no other thread yet.
     unsafe { env::set_var("QUORATE_SIMULATED", "1") };
+    // The test harness may be killed, and a test that waits without a deadline would then keep a processor busy.
+    // SAFETY: the arguments are integers.
+    unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) };
     begin(seed, 0.0, 1, None);
 }

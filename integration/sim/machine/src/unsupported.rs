@@ -7,7 +7,7 @@ use super::{raw::real, try_state};
 /// Exits if a simulation has begun.
 pub(super) fn reject(what: &str) {
     if try_state().is_some() {
-        eprintln!("the simulated machine cannot {what}; a test that needs this must run in real time");
+        eprintln!("the simulated machine cannot {what}; add `real_time = \"REASON\"` to the attribute of the test");
         std::process::exit(4);
     }
 }
