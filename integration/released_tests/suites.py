@@ -62,6 +62,8 @@ def run_libtest(package: Path, program: Path, arguments: list[str], log: Path, r
     # Child processes of the tests print libtest's plain format too, so only its unstable JSON format is unambiguous.
     command = [str(ROOT / ".cargo/runner"), str(program), "-Zunstable-options", "--format=json", *arguments]
     variables = {"RUSTC_BOOTSTRAP": "only_for_libtest", "RUST_TEST_THREADS": THREADS, "CARGO_MANIFEST_DIR": str(package)}
+    # The generated workspace does not build the shared library of the simulated machine.
+    variables["QUORATE_TEST_CLOCK"] = "real"
     start = log.stat().st_size
     code = run(command, package, variables, log)
     lines = log.read_bytes()[start:].decode(errors="replace").split("\n")

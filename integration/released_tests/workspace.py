@@ -82,7 +82,7 @@ def manifest_of(package: Table, release: Path, unpublished: set[str]) -> Table:
         "lints": {"rust": {"warnings": "allow"}},
     }
     for target in package["targets"]:
-        [kind] = target["kind"]
+        kind = target["kind"][0]
         source = {"name": target["name"], "path": target["src_path"]}
         if package["name"] in unpublished and kind in ("lib", "proc-macro"):
             manifest["lib"] = source | {"proc-macro": kind == "proc-macro", "test": False}
