@@ -264,6 +264,28 @@ fn the_session_outlives_its_process_by_half_a_second_by_default() {
     });
 }
 
+/// Kubernetes stops a pod's sidecar right after its application has exited.
+#[test]
+fn a_sidecar_that_shuts_down_during_the_delay_still_expires_the_session() {
+    on_processes(with_sockets(1), async |cluster| {
+        let join = open_feeds(cluster, "").await?;
+        let socket = cluster.socket(1).with_file_name("observer.sock");
+        let mut observer = Observer::start(&format!("{join} --client-socket {}", socket.display()))?;
+        observer.says("\nready\n").await?;
+        let holder = Contender::start(unix(&socket), &[("QUORATE_CRASH_DELAY", "2s")])?;
+        let (holder, waiter) = holder_and_waiter(cluster, holder).await?;
+
+        let killed = Instant::now();
+        holder.process.kill();
+        observer.says("client process exited").await?;
+        observer.stop().await?;
+        waiter.holds().await?;
+
+        ensure!(killed.elapsed() >= Duration::from_secs(2), "the lock passed on after {:?}", killed.elapsed());
+        Ok(())
+    });
+}
+
 #[test]
 fn the_timeout_applies_if_the_client_opts_out_or_has_moved_to_tcp() {
     let program = process::example("socket_proxy").unwrap();

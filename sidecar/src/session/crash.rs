@@ -1,7 +1,8 @@
-//! Expires a session as soon as the kernel reports that its client's process has exited.
+//! Expires a session when the kernel reports that its client's process has exited, after the client's crash delay.
 //!
 //! The command names the attachment of that process, so it has no effect if the session has been resumed since, here or
-//! on another server. If this server stops or has no quorum, the session timeout applies.
+//! on another server. A graceful shutdown waits for the expiry. If this server is killed or has no quorum,
+//! the session timeout applies.
 //!
 //! The client sends a pidfd of its process with its first bytes, as `SCM_RIGHTS` data. Once the connection has closed
 //! and the pidfd reports an exit, the server proposes the same command as for a timeout, which needs no feature level.
@@ -50,6 +51,7 @@ impl Sessions {
             process.exited().await;
             drop(process);
             let Some(view) = current() else { return };
+            let _pending = self.drain.pending_expiries.token();
             if self.crash_log.admit() {
                 let owned = self.replica.read(|tree| Owned::of(tree, session));
                 info!(

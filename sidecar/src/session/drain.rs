@@ -5,11 +5,13 @@
 //! its locks and closed its session. The server cannot tell these cases apart, because one address may stand for
 //! several members. It therefore disconnects all clients, and assumes that those that reconnect have no other endpoint.
 //!
+//! The drain also waits for the crash delay of a client whose process has exited, because only this server knows of that exit.
+//!
 //! There is no task: the shutdown sequence awaits [`Sessions::drain`], which has a time limit.
 
 use std::{collections::HashMap, time::Duration};
 
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
 use super::Sessions;
@@ -37,13 +39,15 @@ pub(crate) struct Drain {
     numbered: CancellationToken,
     /// Disconnects the other clients.
     unnumbered: CancellationToken,
+    /// Counts the sessions whose process has exited, until they have expired.
+    pub(super) pending_expiries: TaskTracker,
 }
 
 impl Drain {
     pub(crate) fn new(end: CancellationToken) -> Self {
         let numbered = end.child_token();
         let unnumbered = end.child_token();
-        Self { end, numbered, unnumbered }
+        Self { end, numbered, unnumbered, pending_expiries: TaskTracker::new() }
     }
 }
 
@@ -63,7 +67,7 @@ impl Sessions {
 
     /// The token that disconnects a new connection. A client that reconnects during the drain may stay until it ends.
     pub(crate) fn disconnect(&self, numbers_its_writes: bool) -> CancellationToken {
-        let Drain { end, numbered, unnumbered } = &self.drain;
+        let Drain { end, numbered, unnumbered, .. } = &self.drain;
         let disconnect = if numbers_its_writes { numbered } else { unnumbered };
         if disconnect.is_cancelled() { end.clone() } else { disconnect.clone() }
     }
@@ -77,7 +81,8 @@ impl Sessions {
         let mut clients = HashMap::new();
         self.note(&mut clients, Clock::now());
         self.drain.numbered.cancel();
-        if !clients.is_empty() && tokio::time::timeout(within, self.all_left(clients)).await.is_err() {
+        let is_needed = !clients.is_empty() || !self.drain.pending_expiries.is_empty();
+        if is_needed && tokio::time::timeout(within, self.all_left(clients)).await.is_err() {
             info!(?within, "drain timed out; disconnecting clients that have no other endpoint");
         }
     }
@@ -102,7 +107,8 @@ impl Sessions {
                 self.drain.unnumbered.cancel();
             }
             self.note(&mut clients, now);
-            if !self.any_client_remains(&mut clients, now, now.since(began) < DRAIN_MIN) {
+            let has_clients = self.any_client_remains(&mut clients, now, now.since(began) < DRAIN_MIN);
+            if !has_clients && self.drain.pending_expiries.is_empty() {
                 return;
             }
         }
