@@ -82,7 +82,7 @@ spec:
             seccompProfile:
               type: RuntimeDefault
           env:
-            # Over the socket, the session expires as soon as the application's process exits.
+            # Over the socket, the session expires shortly after the application's process exits.
             - { name: QUORATE_ENDPOINT, value: "unix:///run/quorate/client.sock" }
             - { name: QUORATE_FALLBACK, value: "https://quorate.quorate.svc:7101" }
             - { name: QUORATE_TLS_CA, value: /etc/web/ca.pem }

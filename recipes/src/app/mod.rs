@@ -90,6 +90,8 @@
 //! therefore outlive the caller's runtime. A runtime that was [passed to the client](quorate::ClientBuilder::runtime) takes
 //! precedence.
 //!
+//! The work cannot use `spawn_local` or the thread-local variables of its caller.
+//!
 //! Timers and connections that were created outside the work still stop with their runtime, and so does the work of
 //! [`Locks::run_in_place`](crate::Locks::run_in_place). Phase 2 protects them, unless the server handles signals itself, as
 //! actix-web does by default.

@@ -38,6 +38,8 @@ pub enum OnConflict {
     WaitForExpiry,
     /// Fail with [`DiscoveryError::Conflict`]. As an exception, if the node has the same address and is left over from
     /// an earlier session of this process, wait for that session to expire.
+    ///
+    /// A process that restarts within the [crash delay](quorate::ClientBuilder::crash_delay) conflicts with its predecessor.
     Fail,
     /// Replace the node when the instance first registers. If another owner replaces it later, wait until that node is
     /// removed.

@@ -49,7 +49,7 @@ spec:
           {{- include "quorate.restricted" $pod | nindent 10 }}
           env:
             {{- if $socket }}
-            # Over the socket, the session expires as soon as the application's process exits.
+            # Over the socket, the session expires shortly after the application's process exits.
             - { name: QUORATE_ENDPOINT, value: "unix:///run/quorate/client.sock" }
             {{- else }}
             - { name: QUORATE_ENDPOINT, value: "https://localhost:7101" }
