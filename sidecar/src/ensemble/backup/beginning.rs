@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(check_clock(&tree, NOW_MS), Ok(()));
     }
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn data_that_is_ahead_creates_an_ensemble_only_if_the_clock_is_trusted() {
         let dir = tempfile::tempdir().unwrap();
         let first = FirstMember { member: MemberId(1), peers: [(MemberId(1), "127.0.0.1:7201".to_owned())].into() };
