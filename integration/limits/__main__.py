@@ -53,6 +53,7 @@ def passes(name: str, first_port: int) -> bool:
     try:
         with Testbed(directory, first_port) as bed:
             SCENARIOS[name](bed)
+        bed.stalls.check()
     except Exception:
         print(f"{traceback.format_exc()}FAILED; logs: {directory}")
         return False

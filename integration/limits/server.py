@@ -1,4 +1,4 @@
-"""A member or an observer with 256 MiB, and the commands and metrics with which an operator examines it."""
+"""A member or an observer, by default with 256 MiB, and the commands and metrics with which an operator examines it."""
 
 import base64
 import contextlib
@@ -16,10 +16,12 @@ from deploy_checks.tools import TIMEOUT, output
 from launcher import Process, eventually
 
 from .programs import QUORATE
+from .stalls import ON_ONE_THREAD, Probe
 from .testbed import Testbed
 
 KIB = 1 << 10
 MIB = 1 << 20
+GIB = 1 << 30
 MEMORY_LIMIT = 256 * MIB
 # Longer than any scenario, so that the sessions that fill a limit need no heartbeats.
 LONG_TIMEOUT_MS = 600_000
@@ -33,8 +35,9 @@ SUPER_DIGEST = "admin:" + base64.b64encode(hashlib.sha1(SUPERUSER.encode()).dige
 class Server:
     """The only member of an ensemble, or an observer of `upstream`."""
 
-    def __init__(self, bed: Testbed, *flags: str, upstream: "Server | None" = None) -> None:
+    def __init__(self, bed: Testbed, *flags: str, upstream: "Server | None" = None, memory_limit: int = MEMORY_LIMIT) -> None:
         self.bed = bed
+        self.memory_limit = memory_limit
         self.data = bed.new_path("data")
         self.log = bed.new_path("server.log")
         listeners = ("client", "admin") if upstream else ("client", "admin", "peer", "feed", "http", "zookeeper")
@@ -47,13 +50,24 @@ class Server:
         return f"127.0.0.1:{self.ports[listener]}"
 
     def start(self, env: Mapping[str, str] = os.environ) -> "Server":
-        flags = [f"--data-dir={self.data}", f"--memory-limit={MEMORY_LIMIT}", "--log-format=human", *self.membership, *self._flags]
-        self._process = Process(self.log, QUORATE, "serve", *flags, env=env)
+        flags = [f"--data-dir={self.data}", f"--memory-limit={self.memory_limit}", "--log-format=human", *self.membership, *self._flags]
+        self._process = Process(self.log, *ON_ONE_THREAD, QUORATE, "serve", *flags, env=env)
         self.bed.callback(self._process.kill)
+        pid = self._process.child.pid
+        self._probe = Probe(self.bed.stalls, self.bed.new_path("stalls"), pid, pid, self.ports["client"])
+        self.bed.callback(self._probe.kill)
+        self.bed.callback(self._probe.record, "server")
         eventually("the server is ready", self.is_ready)
+        self._probe.wait_for_ping()
         return self
 
+    def end_step(self, step: str) -> None:
+        """Reports the stalls since the previous step under their own name."""
+        self._probe.wait_for_ping()
+        self._probe.record(step)
+
     def kill(self) -> None:
+        self._probe.kill()
         self._process.kill()
 
     def pause(self, seconds: float) -> None:
@@ -96,7 +110,7 @@ class Server:
     def check_peak_memory(self) -> None:
         peak = self.memory("VmHWM")
         print(f"peak resident memory: {peak / MIB:.0f} MiB")
-        assert peak <= MEMORY_LIMIT, "the server exceeded its memory limit"
+        assert peak <= self.memory_limit, "the server exceeded its memory limit"
 
     def _get(self, path: str) -> tuple[int, str]:
         with contextlib.closing(http.client.HTTPConnection(self.address("admin"), timeout=TIMEOUT)) as connection:

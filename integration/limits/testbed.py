@@ -6,12 +6,15 @@ from pathlib import Path
 
 from launcher import free_port
 
+from .stalls import Stalls
+
 
 class Testbed(contextlib.ExitStack[bool | None]):
     """Processes and connections register their cleanup here."""
 
     def __init__(self, directory: Path, first_port: int) -> None:
         super().__init__()
+        self.stalls = Stalls()
         self._directory = directory
         self._ports = iter(range(first_port, first_port + 100))
         self._numbers = itertools.count(1)
