@@ -5,17 +5,16 @@
 //! runtime, so an `App` waits for it before it stops the server. `docs/decisions/0031-supervision.md` has the alternatives.
 
 use std::{
-    future::poll_fn,
     sync::{Arc, OnceLock, Weak},
+    thread::available_parallelism,
 };
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::{
-    runtime::{self, Builder, EnterGuard, Handle, Runtime, RuntimeFlavor},
-    task::block_in_place,
-};
+use tokio::runtime::{self, Builder, EnterGuard, Handle, Runtime};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+
+use super::may_block::MayBlock;
 
 /// The `App`s that use one client.
 #[derive(Debug, Default)]
@@ -112,20 +111,18 @@ impl Drop for Apps {
 
 impl Placement {
     /// Lets moved work block its thread, because synchronous code in it may wait for other moved work.
-    pub(crate) fn wrap<'a, T: 'a>(self, mut work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+    pub(crate) fn wrap<'a, T: 'a>(self, work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
         match self {
             Self::Caller => work,
-            Self::Moved => Box::pin(poll_fn(move |cx| match Handle::current().runtime_flavor() {
-                RuntimeFlavor::MultiThread => block_in_place(|| work.as_mut().poll(cx)),
-                // A runtime that was passed to the client takes precedence, and may have a single thread.
-                _ => work.as_mut().poll(cx),
-            })),
+            Self::Moved => Box::pin(MayBlock::new(work)),
         }
     }
 }
 
 fn start_runtime() -> Option<Runtime> {
-    let started = Builder::new_multi_thread().thread_name("quorate-work").enable_all().build();
+    // `MayBlock` keeps one worker free.
+    let workers = available_parallelism().map_or(1, usize::from) + 1;
+    let started = Builder::new_multi_thread().worker_threads(workers).thread_name("quorate-work").enable_all().build();
     if let Err(error) = &started {
         tracing::warn!(%error, "failed to start a runtime for work under locks and roles; it stops with its caller's runtime");
     }

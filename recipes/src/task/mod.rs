@@ -55,6 +55,7 @@ mod attempt;
 mod backoff;
 mod crashes;
 mod health;
+mod may_block;
 mod policy;
 mod report;
 mod supervisor;
