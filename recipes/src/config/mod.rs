@@ -142,6 +142,7 @@ mod report;
 mod reporter;
 mod service_links;
 mod snapshot;
+mod suggestions;
 mod unbound;
 mod updater;
 mod usage;

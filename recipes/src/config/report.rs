@@ -80,7 +80,8 @@ pub struct UnboundKeys {
     /// `keys` is also complete for this many of the replica's first contexts. It is zero for replicas before version 0.8.0.
     #[serde(default)]
     pub complete: usize,
-    /// For those of the first `keys` that look misspelled, the nearest key that it does read.
+    /// For those of the first `keys` that look misspelled, the nearest key that it does read. A key that differs from
+    /// such a key only in a number, like that of another tenant, does not count as misspelled.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nearest: BTreeMap<String, String>,
     /// The changed keys that it has read only before the change. Replicas before version 0.5.0 do not report them.

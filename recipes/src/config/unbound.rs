@@ -5,7 +5,9 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use super::{ConfigSnapshot, Origin, key::Key, nodes::Context, report::UnboundKeys, snapshot::Text};
+use super::{
+    ConfigSnapshot, Origin, key::Key, nodes::Context, report::UnboundKeys, snapshot::Text, suggestions::Suggestions,
+};
 use crate::paths::join;
 
 /// The total size of the unbound keys in a report, and separately of those that another context overrides. Both are
@@ -24,6 +26,7 @@ pub(super) struct UnboundTracker {
     since: u64,
     /// The number of leading contexts of which none has been forgotten.
     complete: usize,
+    suggestions: Suggestions,
 }
 
 struct Change {
@@ -41,7 +44,7 @@ impl UnboundTracker {
         let stored = snapshot.entries.iter().filter(|(_, entry)| entry.origin.if_local().is_none());
         let keys = stored
             .map(|(key, entry)| (Key::clone(key), Change { revision, after: 0, in_use: Some(entry.value.clone()) }));
-        Self { since: 0, complete: usize::MAX, keys: keys.collect(), snapshot }
+        Self { since: 0, complete: usize::MAX, keys: keys.collect(), snapshot, suggestions: Suggestions::default() }
     }
 
     /// Takes in a snapshot that all live values have processed.
@@ -140,7 +143,7 @@ impl UnboundTracker {
                 _ => report.overridden.extend(fits(size(key), revision).then(|| key.clone())),
             }
         }
-        let nearest = usage.nearest(&report.keys[..report.keys.len().min(SUGGESTIONS_MAX)]);
+        let nearest = self.suggestions.find(&report.keys[..report.keys.len().min(SUGGESTIONS_MAX)], usage);
         Some(UnboundKeys { since: self.since.max(report.since), nearest, truncated, ..report })
     }
 }

@@ -4,12 +4,10 @@
 //! is therefore reported as unbound only if that is certain for the bindings so far.
 
 use std::{
-    cell::LazyCell,
     collections::BTreeMap,
     sync::{PoisonError, RwLock},
 };
 
-use strsim::osa_distance;
 use tokio::sync::Notify;
 
 use super::key::{Key, Part, append};
@@ -80,21 +78,8 @@ impl Usage {
         covering.filter(reads).map(|binding| binding.sequence).max()
     }
 
-    /// Finds the nearest bound key for each of `keys` that differs from one in at most a quarter of its characters.
-    pub(super) fn nearest(&self, keys: &[String]) -> BTreeMap<String, String> {
-        let bound = LazyCell::new(|| self.bound_keys());
-        let nearest = |key: &String| {
-            let letters = Key::parse(key).to_string();
-            let distance_max = letters.len().div_ceil(4);
-            let similar = bound.iter().filter(|(other, _)| other.len().abs_diff(letters.len()) <= distance_max);
-            let (distance, written) = similar.map(|(other, written)| (osa_distance(other, &letters), written)).min()?;
-            (1..=distance_max).contains(&distance).then(|| (key.clone(), written.clone()))
-        };
-        keys.iter().filter_map(nearest).collect()
-    }
-
     /// The prefixes and the fields below them, normalized and as written.
-    fn bound_keys(&self) -> BTreeMap<String, String> {
+    pub(super) fn bound_keys(&self) -> BTreeMap<String, String> {
         let bindings = self.bindings.read().unwrap_or_else(PoisonError::into_inner);
         let keys = bindings.iter().flat_map(|(prefix, types)| types.values().flat_map(|binding| binding.keys(prefix)));
         keys.take(PREFIXES_MAX).map(|written| (Key::parse(&written).to_string(), written)).collect()

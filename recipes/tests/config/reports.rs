@@ -170,3 +170,25 @@ async fn a_rejection_that_lists_no_keys_covers_its_prefix() {
     assert_eq!(state(&report, "orders", "pool.max"), "1 rejected");
     assert_eq!(state(&report, "orders", "pool.hosts[7]"), "1 rejected");
 }
+
+#[quorate_testkit::test]
+async fn suggestions_follow_later_reads_and_omit_keys_that_differ_only_in_a_number() {
+    let ensemble = ensemble(1).await;
+    let client = client(&ensemble).await;
+    for key in ["tenants.7.max", "tenants.18.mux", "oauth.client", "timeuot"] {
+        put(&client, &format!("/config/orders/{key}"), 1).await;
+    }
+    let config = orders(&client).await;
+    let nearest = |report: &ReplicaReport| report.unbound.clone().unwrap().nearest;
+    for key in ["tenants.18.max", "tenants.18.min", "oauth2.client"] {
+        config.get::<Option<u32>>(key).unwrap();
+    }
+    reports_when(&client, |reports| reports.iter().any(|report| !nearest(report).is_empty())).await;
+
+    // This leaves the unused keys as they are.
+    config.get::<Option<u32>>("timeout").unwrap();
+
+    let reports = reports_when(&client, |reports| nearest(&reports[0]).contains_key("timeuot")).await;
+    let expected = [("oauth.client", "oauth2.client"), ("tenants.18.mux", "tenants.18.max"), ("timeuot", "timeout")];
+    assert_eq!(nearest(&reports[0]), expected.map(|(key, nearest)| (key.to_owned(), nearest.to_owned())).into());
+}
