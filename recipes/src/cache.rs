@@ -38,7 +38,10 @@ use std::{
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
-use quorate::{Client, internal::check_process};
+use quorate::{
+    Client,
+    internal::{check_process, spawn_updater},
+};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -216,7 +219,7 @@ impl<T: Send + Sync + 'static> IntoFuture for CacheBuilder<T> {
             let mut updater = Updater { mirror, prefix: paths::join(&path, ""), decode, snapshot };
             let (publish, state) = watch::channel(updater.next_state());
             let stop = client.shutdown_token();
-            client.spawn_keeper(updater.run(publish, stop.clone()));
+            spawn_updater(&client, updater.run(publish, stop.clone()));
             Ok(Cache { state, inner: Arc::new(Inner { path, _stop: stop.drop_guard(), client }) })
         })
     }

@@ -13,3 +13,4 @@ mod metrics;
 mod permissions;
 mod recovery;
 mod tasks;
+mod threads;

@@ -310,9 +310,9 @@ impl Client {
     /// Spawns a background task that maintains a resource, such as a lock or a registration, on the runtime that sends
     /// the heartbeats.
     ///
-    /// The task keeps running when the application's runtime is busy or has shut down, and must not block.
-    /// [`Client::close`] waits for it. Give it a handle from [`Client::unowned`], or it keeps the client open until it
-    /// finishes.
+    /// The task keeps running when the application's runtime is busy or has shut down. It must not block or compute for
+    /// long, because that delays the heartbeats. [`Client::close`] waits for it. Give it a handle from
+    /// [`Client::unowned`], or it keeps the client open until it finishes.
     pub fn spawn_keeper<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,

@@ -2,6 +2,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -56,6 +57,15 @@ pub fn track_deletions(client: &Client, deletions: &Deletions) -> Client {
 /// Drops `release` after `delay`, in the returned task. Closing the client waits for that.
 pub fn delay_release(client: &Client, delay: Duration, release: impl Send + 'static) -> JoinHandle<()> {
     client.core.delayed_releases.add(&client.core.runtime, delay, release)
+}
+
+/// Like [`Client::spawn_keeper`], for a task whose work grows with the data. It runs on a thread that sends no heartbeats,
+/// unless the client was given a runtime.
+pub fn spawn_updater<T: Send + 'static>(
+    client: &Client,
+    task: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    client.core.tasks.spawn_on(task.boxed(), client.core.runtime.for_updates())
 }
 
 /// Calls `spawn` within 10 ms, unless the result has been dropped by then. Dropping it later aborts the task.

@@ -157,7 +157,7 @@ pub mod internal {
         extension::{
             application_runtime, check_process, default_acl, delay_release, holders, locked_work, remote_endpoints,
             report_full_tree, resume, saved_session, shared_state, shutdown, simulate_fork, spawn_deferred,
-            spawn_deferred_by, timer_runtime, track_deletions,
+            spawn_deferred_by, spawn_updater, timer_runtime, track_deletions,
         },
         operations::entry::{Join, leave},
         operations::identity::audit_failure,

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
-use quorate::Client;
+use quorate::{Client, internal::spawn_updater};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -301,7 +301,7 @@ impl ConfigBuilder {
         let stop = CancellationToken::new();
         if let Some(usage) = usage {
             let reporter = Reporter::new(&client, &self.contexts, subscribers.clone(), state.clone(), usage);
-            client.spawn_keeper(reporter.run(stop.clone()));
+            spawn_updater(&client, reporter.run(stop.clone()));
         }
         let updater = Updater {
             client,
@@ -314,7 +314,7 @@ impl ConfigBuilder {
             is_viewer: self.is_viewer,
             unlogged: [].into(),
         };
-        owner.spawn_keeper(updater.run(publish, stop.clone()));
+        spawn_updater(&owner, updater.run(publish, stop.clone()));
         let remote = Remote { client: owner, requests, refreshed, _stop: stop.drop_guard() };
         let inner = Inner { remote: Some(remote), contexts: self.contexts, state, subscribers };
         Ok(Config { inner: Arc::new(inner) })

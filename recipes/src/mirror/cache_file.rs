@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::Client;
+use quorate::{Client, internal::spawn_updater};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -71,7 +71,7 @@ impl CacheFile {
         let location = Arc::new(Location::new(directory, roots, depth_max));
         let (wanted, updates) = watch::channel(Wanted { contents, ..Wanted::default() });
         let (attempts, attempted) = watch::channel(false);
-        client.spawn_keeper(keep_saved(client.unowned(), location.clone(), updates, attempts));
+        spawn_updater(client, keep_saved(client.unowned(), location.clone(), updates, attempts));
         Self { client: client.unowned(), location, wanted, attempted }
     }
 
@@ -82,7 +82,7 @@ impl CacheFile {
     pub(crate) async fn load(&self) -> Option<Contents> {
         let location = self.location.clone();
         // The caller may not be running on Tokio.
-        let loaded = self.client.spawn_keeper(blocking(move || location.load())).await.ok()?;
+        let loaded = spawn_updater(&self.client, blocking(move || location.load())).await.ok()?;
         loaded
             .inspect_err(|error| {
                 if error.kind() != io::ErrorKind::NotFound {

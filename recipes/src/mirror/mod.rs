@@ -6,7 +6,8 @@
 //!
 //! After each reconnect, the mirror calls [`Client::sync`] and reads again, so a settled mirror also includes every
 //! write acknowledged before. Its owner polls [`Mirror::next`] and applies [`Mirror::take_changes`] to its own state.
-//! The mirror keeps only a fingerprint of each node, unless it maintains a cache file.
+//! The mirror keeps only a fingerprint of each node, unless it maintains a cache file. Its work grows with the data, so
+//! its owner starts its task with `spawn_updater`.
 //!
 //! Nodes below a root that the client is not permitted to read are omitted and do not affect the others, unless
 //! [`Mirror::require_known_nodes`] applies to them.
@@ -434,7 +435,7 @@ impl Subtrees {
     }
 }
 
-/// Runs application code in a mirror's task without delaying the session heartbeats that share its thread.
+/// Runs application code in a mirror's task without delaying the other mirrors that share its thread.
 pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => block_in_place(work),

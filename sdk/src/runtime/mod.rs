@@ -6,11 +6,16 @@
 //! Each thread is a separate runtime, because the workers of a shared runtime would wake each other for every request,
 //! which costs more than the request. Threads start on demand, clients are assigned to them round-robin, and they never
 //! exit.
+//!
+//! These session threads do only work of bounded cost. Each has an update thread for work that grows with the data, such
+//! as maintaining a view. That one starts with its first task.
 
 use std::{
     future::{Future, poll_fn},
+    io,
+    panic::catch_unwind,
     sync::{
-        LazyLock,
+        LazyLock, OnceLock,
         atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     thread::available_parallelism,
@@ -44,7 +49,11 @@ struct Shared {
     process: u32,
     runtime: &'static Runtime,
     batcher: &'static WakeBatcher,
+    updates: &'static UpdateThread,
 }
+
+/// The runtime of an update thread. It is `None` if the thread has failed to start.
+type UpdateThread = OnceLock<Option<Runtime>>;
 
 /// Like [`std::process::id`], but without a system call unless the process is the child of a fork.
 pub fn process_id() -> u32 {
@@ -62,11 +71,11 @@ fn shared(client: usize) -> Result<Shared> {
     if let Some(shared) = shared.get(client % *THREADS) {
         return Ok(*shared);
     }
-    let started = Builder::new_multi_thread().worker_threads(1).thread_name("quorate-client").enable_all().build();
-    match (started, shared.first()) {
+    match (start_thread("quorate-client"), shared.first()) {
         (Ok(runtime), _) => {
             let batcher = WakeBatcher::start(runtime.handle());
-            let started = Shared { process, runtime: Box::leak(Box::new(runtime)), batcher };
+            let started =
+                Shared { process, runtime: Box::leak(Box::new(runtime)), batcher, updates: Box::leak(Box::default()) };
             shared.push(started);
             Ok(started)
         }
@@ -77,9 +86,27 @@ fn shared(client: usize) -> Result<Shared> {
     }
 }
 
-/// Whether `runtime` is one of this crate's shared runtimes.
+fn start_thread(name: &str) -> io::Result<Runtime> {
+    let build = || Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
+    // Tokio panics if it cannot create the thread.
+    catch_unwind(build).unwrap_or_else(|_| Err(io::ErrorKind::WouldBlock.into()))
+}
+
+fn start_update_thread() -> Option<Runtime> {
+    let started = start_thread("quorate-update");
+    if let Err(error) = &started {
+        tracing::warn!(%error, "failed to start a thread for views and settings, so they can delay heartbeats; check the process's limits");
+    }
+    started.ok()
+}
+
+/// Whether `runtime` is that of a session thread or of an update thread.
 fn is_shared(runtime: &Handle) -> bool {
-    SHARED.lock().iter().any(|shared| shared.runtime.handle().id() == runtime.id())
+    let is_same = |ours: &Runtime| ours.handle().id() == runtime.id();
+    SHARED
+        .lock()
+        .iter()
+        .any(|shared| is_same(shared.runtime) || shared.updates.get().and_then(Option::as_ref).is_some_and(is_same))
 }
 
 /// Polls `future` with this crate's timers and I/O driver, so that it works on any caller's runtime.
@@ -100,6 +127,8 @@ pub(crate) struct ClientRuntime {
     shared: Handle,
     /// `None` if the user supplied the runtime.
     batcher: Option<&'static WakeBatcher>,
+    /// `None` if the user supplied the runtime.
+    updates: Option<&'static UpdateThread>,
     /// The user-supplied runtime, which replaces `shared` for the session.
     named: Option<Handle>,
     /// The process that has the threads.
@@ -109,10 +138,11 @@ pub(crate) struct ClientRuntime {
 impl ClientRuntime {
     pub(crate) fn new(named: Option<Handle>) -> Result<Self> {
         static CLIENTS: AtomicUsize = AtomicUsize::new(0);
-        let Shared { runtime, batcher, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
+        let Shared { runtime, batcher, updates, process } = shared(CLIENTS.fetch_add(1, Ordering::Relaxed))?;
         Ok(Self {
             shared: runtime.handle().clone(),
             batcher: named.is_none().then_some(batcher),
+            updates: named.is_none().then_some(updates),
             named,
             process: process.into(),
         })
@@ -120,7 +150,13 @@ impl ClientRuntime {
 
     /// Uses `runtime` for everything, including timers, and starts no thread.
     pub(crate) fn embedded(runtime: Handle) -> Self {
-        Self { shared: runtime.clone(), batcher: None, named: Some(runtime), process: process_id().into() }
+        Self {
+            shared: runtime.clone(),
+            batcher: None,
+            updates: None,
+            named: Some(runtime),
+            process: process_id().into(),
+        }
     }
 
     /// The shared runtime assigned to this client.
@@ -131,6 +167,12 @@ impl ClientRuntime {
     /// The runtime that maintains this client's session.
     pub(crate) fn own(&self) -> &Handle {
         self.named.as_ref().unwrap_or(&self.shared)
+    }
+
+    /// The runtime for work that grows with the data. A user-supplied runtime also runs that.
+    pub(crate) fn for_updates(&self) -> &Handle {
+        let started = self.updates.and_then(|updates| updates.get_or_init(start_update_thread).as_ref());
+        started.map_or(self.own(), Runtime::handle)
     }
 
     /// The wake-up batcher, unless the user supplied the runtime.
@@ -158,8 +200,8 @@ impl ClientRuntime {
         self.process.store(0, Ordering::Relaxed);
     }
 
-    /// Whether this thread may block on the client's work. It may not if it is itself a session thread, or if the
-    /// session threads were left behind by a fork.
+    /// Whether this thread may block on the client's work. It may not if it is itself a session or update thread, or
+    /// if those were left behind by a fork.
     pub(crate) fn may_wait(&self) -> bool {
         let is_ours = |here: Handle| is_shared(&here) || here.id() == self.own().id();
         // Check the process first: after a fork, a thread that no longer exists may hold the lock.
@@ -243,6 +285,7 @@ mod tests {
             let others = clients.iter().map(|client| ClientRuntime {
                 shared: client.shared.clone(),
                 batcher: client.batcher,
+                updates: client.updates,
                 named: None,
                 process: process_id().into(),
             });
@@ -250,5 +293,14 @@ mod tests {
             let may_wait = client_runtime.shared().spawn(async move { others.iter().any(ClientRuntime::may_wait) });
             assert!(!may_wait.await.unwrap());
         }
+    }
+
+    #[quorate_testkit::test]
+    async fn update_thread_may_not_block_on_its_client() {
+        let client = ClientRuntime::new(None).unwrap();
+        let updates = client.for_updates().clone();
+        assert_ne!(updates.id(), client.own().id());
+
+        assert!(!updates.spawn(async move { client.may_wait() }).await.unwrap());
     }
 }

@@ -24,7 +24,10 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt, stream};
-use quorate::{Client, internal::check_process};
+use quorate::{
+    Client,
+    internal::{check_process, spawn_updater},
+};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -141,7 +144,7 @@ impl ServiceBuilder {
         let (watcher, first) = Watcher::start(self).await?;
         let (refresher, refreshes) = Refresher::new();
         let (publisher, view) = ServiceView::new(service, first, Some((client.clone(), refresher)));
-        client.spawn_keeper(watcher.run(publisher, refreshes, view.inner.ended.clone()));
+        spawn_updater(&client, watcher.run(publisher, refreshes, view.inner.ended.clone()));
         Ok(view)
     }
 }

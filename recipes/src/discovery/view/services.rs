@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Client, internal::check_process};
+use quorate::{
+    Client,
+    internal::{check_process, spawn_updater},
+};
 use tokio::sync::watch;
 
 use super::{
@@ -80,7 +83,7 @@ impl ServiceList {
         watcher.publish(&sender, &changes);
         let (refresher, refreshes) = Refresher::new();
         let shutdown = client.shutdown_token();
-        client.spawn_keeper(async move {
+        spawn_updater(client, async move {
             shutdown.run_until_cancelled(watcher.run(sender, refreshes)).await;
         });
         Ok(Self { state, refresher, client: client.clone() })
