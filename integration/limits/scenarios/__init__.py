@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ..testbed import Testbed
-from . import capacity, clocks, counters, http_locks, problems, python_locks, revocation, views
+from . import capacity, client, clocks, counters, http_locks, problems, python_locks, revocation, views
 
 SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "sessions": capacity.sessions,
@@ -27,6 +27,7 @@ SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "problems-registrations": problems.reserve_of_registrations,
     "problems-locks": problems.reserve_of_locks,
     "problems-large-area": problems.large_area,
+    **{f"client-{recipe}": partial(client.large_recipe, recipe=recipe) for recipe in client.RECIPES},
     "counter-wraps-31-bits": partial(counters.empty_queue_wraps, boundary=2**31),
     "counter-wraps-10-digits": partial(counters.empty_queue_wraps, boundary=10**10),
     "counter-busy-31-bits": counters.busy_queue_passes_31_bits,
