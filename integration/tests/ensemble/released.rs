@@ -60,6 +60,8 @@ const V0_6: Sample =
     Sample { commit: "c7323e47", backup: "snapshots/0000000000000003-00000000000001d6.snap", backup_zxid: 468 };
 const V0_7: Sample =
     Sample { commit: "e825d3b3", backup: "snapshots/0000000000000002-00000000000001d3.snap", backup_zxid: 467 };
+/// It has no sample, so its binary starts from that of 0.7.0.
+const V0_8: &str = "5c63c61c";
 const SAMPLES: [Sample; 6] = [V0_2, V0_3, V0_4, V0_5, V0_6, V0_7];
 
 /// The sample of a version after 0.1.0.
@@ -431,14 +433,14 @@ fn backups_verify_and_restore_whole() {
 #[ignore = "scripts/released runs it"]
 fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
     for sample in [V0_2, V0_3, V0_4, V0_5, V0_6] {
-        upgrade_and_roll_back(sample);
+        upgrade_and_roll_back(sample, sample.commit);
     }
 }
 
 #[test]
 #[ignore = "scripts/released runs it"]
 fn upgrade_from_0_7_can_be_rolled_back_until_it_is_finished() {
-    upgrade_and_roll_back(V0_7);
+    upgrade_and_roll_back(V0_7, V0_7.commit);
 
     let released = released_binary(V0_7.commit);
     on_sample_ports(options(), async |cluster| {
@@ -456,8 +458,14 @@ fn upgrade_from_0_7_can_be_rolled_back_until_it_is_finished() {
     });
 }
 
-fn upgrade_and_roll_back(sample: Sample) {
-    let released = released_binary(sample.commit);
+#[test]
+#[ignore = "scripts/released runs it"]
+fn upgrade_from_0_8_and_its_rollback_lose_nothing_under_load() {
+    upgrade_and_roll_back(V0_7, V0_8);
+}
+
+fn upgrade_and_roll_back(sample: Sample, commit: &str) {
+    let released = released_binary(commit);
     on_sample_ports(sample_options(4), async |cluster| {
         let current = process::binary()?.into_os_string();
         start_sample(cluster, sample, &released).await?;
@@ -482,18 +490,24 @@ fn upgrade_and_roll_back(sample: Sample) {
 #[test]
 #[ignore = "scripts/released runs it"]
 fn mixed_versions_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_4);
+    elect_and_transfer(V0_4, V0_4.commit);
 }
 
 /// 0.6.0 has a shorter election timeout, and gives up on requests sooner.
 #[test]
 #[ignore = "scripts/released runs it"]
 fn members_of_0_6_and_current_ones_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_6);
+    elect_and_transfer(V0_6, V0_6.commit);
 }
 
-fn elect_and_transfer(sample: Sample) {
-    let released = released_binary(sample.commit);
+#[test]
+#[ignore = "scripts/released runs it"]
+fn members_of_0_8_and_current_ones_elect_and_transfer_to_each_other_under_load() {
+    elect_and_transfer(V0_7, V0_8);
+}
+
+fn elect_and_transfer(sample: Sample, commit: &str) {
+    let released = released_binary(commit);
     on_sample_ports(sample_options(4), async |cluster| {
         let current = process::binary()?.into_os_string();
         start_sample(cluster, sample, &released).await?;
@@ -557,7 +571,7 @@ fn released_sdks_and_the_queue_commands_exclude_each_other() {
             anyhow::Ok(())
         };
 
-        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit, V0_6.commit, V0_7.commit];
+        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit, V0_6.commit, V0_7.commit, V0_8];
         tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
         Ok(())
     });
