@@ -1,4 +1,4 @@
-"""A certificate authority from `quorate tls`, whose revocation list OpenSSL maintains."""
+"""Certificate authorities, whose revocation lists OpenSSL maintains."""
 
 import ssl
 from dataclasses import dataclass
@@ -21,6 +21,7 @@ crlnumber = {directory}/number
 default_md = sha256
 default_crl_days = 1
 """
+CA_EXTENSIONS = ("basicConstraints=critical,CA:true", "keyUsage=keyCertSign,cRLSign")
 
 
 @dataclass(frozen=True)
@@ -42,6 +43,8 @@ class Identity:
 
 
 class Authority:
+    """A CA from `quorate tls`."""
+
     def __init__(self, bed: Testbed) -> None:
         self._directory = bed.new_path("tls")
         self._directory.mkdir()
@@ -67,3 +70,44 @@ class Authority:
         draft = self.crl.with_suffix(".new")
         output("openssl", "ca", "-config", self._config, "-gencrl", "-out", draft)
         draft.replace(self.crl)
+
+
+class P384Authority:
+    """A root or intermediate CA with a P-384 key, whose signatures take about a millisecond to verify."""
+
+    def __init__(self, bed: Testbed, name: str, parent: "P384Authority | None" = None) -> None:
+        self._directory = bed.new_path(name)
+        self._directory.mkdir()
+        self._config = self._directory / "openssl.cnf"
+        self._key = self._directory / "authority.pem"
+        self.certificate = self._directory / "ca.pem"
+        self._root: Path = parent._root if parent else self.certificate
+        _create_certificate(name, "P-384", self.certificate, self._key, *CA_EXTENSIONS, issuer=parent)
+        self._config.write_text(OPENSSL_CONFIG.format(directory=self._directory))
+        (self._directory / "index").touch()
+        (self._directory / "number").write_text("01\n")
+
+    def issue(self, name: str) -> Identity:
+        identity = Identity(self._root, self._directory / f"{name}.pem", self._directory / f"{name}-key.pem")
+        extensions = ("basicConstraints=CA:false", "subjectAltName=IP:127.0.0.1", "extendedKeyUsage=serverAuth,clientAuth")
+        _create_certificate(name, "P-256", identity.certificate, identity.key, *extensions, issuer=self)
+        identity.certificate.write_text(identity.certificate.read_text() + self.certificate.read_text())
+        return identity
+
+    def signing_flags(self) -> list[str | Path]:
+        return ["-CA", self.certificate, "-CAkey", self._key]
+
+    def revoke(self, certificate: Path) -> None:
+        output("openssl", "ca", "-config", self._config, "-revoke", certificate)
+
+    def new_crl(self) -> str:
+        return output("openssl", "ca", "-config", self._config, "-gencrl")
+
+
+def _create_certificate(name: str, curve: str, certificate: Path, key: Path, *extensions: str, issuer: P384Authority | None) -> None:
+    new_key = ["-newkey", "ec", "-pkeyopt", f"ec_paramgen_curve:{curve}", "-noenc"]
+    added = [word for extension in extensions for word in ("-addext", extension)]
+    signing = issuer.signing_flags() if issuer else []
+    # The system's configuration would add extensions of its own.
+    request = ["req", "-x509", "-config", "/dev/null", "-subj", f"/CN={name}"]
+    output("openssl", *request, *new_key, *added, *signing, "-keyout", key, "-out", certificate)

@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Callable
 
 from .server import Server
-from .zookeeper import LIMIT_EXCEEDED, OK, Session, create
+from .zookeeper import LIMIT_EXCEEDED, OK, Endpoint, Session, create
 
 BATCH = 200
 # Ends a scenario whose limit is not enforced.
@@ -34,7 +34,7 @@ def fill_with_sessions(member: Server, request: NumberedRequest, success: int = 
     return total
 
 
-def fill_tree(member: Server, node_bytes: int) -> int:
+def fill_tree(member: Endpoint, node_bytes: int) -> int:
     """Fills the tree's budget with the nodes /data/NUMBER, and returns their count."""
     session = Session(member)
     session.apply(create("/data"))

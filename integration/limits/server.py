@@ -40,7 +40,7 @@ class Server:
         self.memory_limit = memory_limit
         self.data = bed.new_path("data")
         self.log = bed.new_path("server.log")
-        listeners = ("client", "admin") if upstream else ("client", "admin", "peer", "feed", "http", "zookeeper")
+        listeners = ("client", "admin") if upstream else ("client", "admin", "peer", "feed", "http", "zookeeper", "dns")
         self.ports = {listener: bed.new_port() for listener in listeners}
         self.membership = [f"--join={upstream.address('feed')}"] if upstream else ["--id=1", f"--ensemble=1={self.address('peer')}"]
         self.endpoint = f"--endpoint=http://{self.address('client')}"
@@ -56,9 +56,9 @@ class Server:
         pid = self._process.child.pid
         self._probe = Probe(self.bed.stalls, self.bed.new_path("stalls"), pid, pid, self.ports["client"])
         self.bed.callback(self._probe.kill)
-        self.bed.callback(self._probe.record, "server")
+        self.bed.callback(self._probe.record, "a server")
         eventually("the server is ready", self.is_ready)
-        self._probe.wait_for_ping()
+        self._probe.wait_until_measuring()
         return self
 
     def end_step(self, step: str) -> None:
@@ -81,7 +81,7 @@ class Server:
 
     def is_ready(self) -> bool:
         assert self._process.child.poll() is None, f"the server has exited: {self.log.read_text()[-1000:]}"
-        return self._get("/readyz")[0] == 200
+        return self.get("admin", "/readyz")[0] == 200
 
     def run(self, *arguments: str | Path) -> str:
         return output(QUORATE, self.endpoint, *arguments)
@@ -94,7 +94,7 @@ class Server:
 
     def samples(self, name: str, label: str = "") -> list[float]:
         """Returns the values of a metric, or only of the series that have this label value."""
-        series = re.findall(rf"^{name}({{.*}})? (\S+)$", self._get("/metrics")[1], re.MULTILINE)
+        series = re.findall(rf"^{name}({{.*}})? (\S+)$", self.get("admin", "/metrics")[1], re.MULTILINE)
         return [float(value) for labels, value in series if not label or f'"{label}"' in labels]
 
     def metric(self, name: str, label: str = "") -> int:
@@ -112,8 +112,9 @@ class Server:
         print(f"peak resident memory: {peak / MIB:.0f} MiB")
         assert peak <= self.memory_limit, "the server exceeded its memory limit"
 
-    def _get(self, path: str) -> tuple[int, str]:
-        with contextlib.closing(http.client.HTTPConnection(self.address("admin"), timeout=TIMEOUT)) as connection:
+    def get(self, listener: str, path: str) -> tuple[int, str]:
+        """Returns the status and the body."""
+        with contextlib.closing(http.client.HTTPConnection(self.address(listener), timeout=TIMEOUT)) as connection:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.status, response.read().decode()

@@ -21,9 +21,11 @@ class Stalls:
     def record(self, step: str, seconds: float) -> None:
         self._longest[step] = max(seconds, self._longest.get(step, 0))
 
-    def check(self) -> None:
+    def print(self) -> None:
         for step, seconds in self._longest.items():
             print(f"longest stall: {seconds * 1000:4.0f} ms of CPU time ({step})")
+
+    def check(self) -> None:
         excessive = [step for step, seconds in self._longest.items() if seconds > STALL_MAX]
         assert not excessive, f"a due timer waited for more than {STALL_MAX * 1000:.0f} ms of CPU time: {', '.join(excessive)}"
 
@@ -34,7 +36,15 @@ class Probe:
     def __init__(self, stalls: Stalls, log: Path, pid: int, thread: int, client_port: int) -> None:
         self._stalls = stalls
         self._process = Process(log, sys.executable, "-B", "-m", f"{__package__}.stall_probe", pid, thread, client_port)
+        self._statistics = Path(f"/proc/{pid}/task/{thread}/schedstat")
         self._recorded = 0
+
+    def wait_until_measuring(self) -> None:
+        """Also fails if another thread answers the pings, in which case no stall would ever be seen."""
+        self.wait_for_ping()
+        before = self._statistics.read_text()
+        self.wait_for_ping()
+        assert self._statistics.read_text() != before, "the measured thread does not serve the client port"
 
     def wait_for_ping(self) -> None:
         """Waits until a ping that was sent after this call has been answered."""

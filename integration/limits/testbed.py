@@ -15,6 +15,7 @@ class Testbed(contextlib.ExitStack[bool | None]):
     def __init__(self, directory: Path, first_port: int) -> None:
         super().__init__()
         self.stalls = Stalls()
+        self.callback(self.stalls.print)
         self._directory = directory
         self._ports = iter(range(first_port, first_port + 100))
         self._numbers = itertools.count(1)

@@ -5,10 +5,12 @@ import socket
 import ssl
 import struct
 from collections.abc import Sequence
+from typing import Protocol
 
 from deploy_checks.tools import TIMEOUT
 
-from .server import LONG_TIMEOUT_MS, Server
+from .server import LONG_TIMEOUT_MS
+from .testbed import Testbed
 
 OK = 0
 OPERATION_TIMEOUT = -7
@@ -32,8 +34,15 @@ class Mode(enum.IntEnum):
     EPHEMERAL_SEQUENTIAL = 3
 
 
+class Endpoint(Protocol):
+    """A server, or a service with an embedded member."""
+
+    bed: Testbed
+    ports: dict[str, int]
+
+
 class Session:
-    def __init__(self, server: Server, tls: ssl.SSLContext | None = None, timeout_ms: int = LONG_TIMEOUT_MS) -> None:
+    def __init__(self, server: Endpoint, tls: ssl.SSLContext | None = None, timeout_ms: int = LONG_TIMEOUT_MS) -> None:
         self.events = 0
         self._xid = 0
         connection = socket.create_connection(("127.0.0.1", server.ports["zookeeper"]), TIMEOUT)

@@ -1,10 +1,10 @@
-"""The scenarios by name. Their figures are those of docs/reference/limits.md for 256 MiB."""
+"""The scenarios by name. Their figures are those of docs/reference/limits.md for 256 MiB, unless a scenario sets another limit."""
 
 from collections.abc import Callable
 from functools import partial
 
 from ..testbed import Testbed
-from . import capacity, client, clocks, counters, http_locks, problems, python_locks, revocation, views
+from . import capacity, client, clocks, counters, embedded, http_locks, problems, python_locks, reports, revocation, views
 
 SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "sessions": capacity.sessions,
@@ -28,6 +28,11 @@ SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "problems-locks": problems.reserve_of_locks,
     "problems-large-area": problems.large_area,
     **{f"client-{recipe}": partial(client.large_recipe, recipe=recipe) for recipe in client.RECIPES},
+    "problems-largest-fleet": problems.largest_fleet,
+    "reports-gateway": reports.gateway,
+    "reports-administration": reports.administration,
+    "embedded-member": embedded.full_tree,
+    "sessions-expiry": reports.expiry,
     "counter-wraps-31-bits": partial(counters.empty_queue_wraps, boundary=2**31),
     "counter-wraps-10-digits": partial(counters.empty_queue_wraps, boundary=10**10),
     "counter-busy-31-bits": counters.busy_queue_passes_31_bits,
@@ -40,4 +45,5 @@ SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "clock-job-created": clocks.job_created_ahead,
     "clock-job-resumed": clocks.job_resumed_ahead,
     "revocation": revocation.revoked_certificate_loses_access,
+    "revocation-many-clients": revocation.reload_with_many_clients,
 }

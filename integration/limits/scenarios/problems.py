@@ -8,7 +8,7 @@ from launcher import eventually
 from .. import nodes
 from ..clock import Clock
 from ..filling import NumberedRequest, fill_tree, fill_with_sessions
-from ..server import KIB, LONG_SESSIONS, MEMORY_LIMIT, MIB, Server
+from ..server import GIB, KIB, LONG_SESSIONS, MEMORY_LIMIT, MIB, Server
 from ..testbed import Testbed
 from ..zookeeper import Session, create
 
@@ -28,6 +28,16 @@ def fleet(bed: Testbed) -> None:
             *(nodes.settings_report(service) for _ in range(10)),
         )
     _expect_problems(member)
+
+
+def largest_fleet(bed: Testbed) -> None:
+    """450,000 instances are close to the most that a member with 4 GiB checks."""
+    member = _member_with_problems(bed, 4 * GIB)
+    for service in SERVICES:
+        Session(member).apply(create(f"/services/{service}"), *(nodes.instance(service, number) for number in range(900)))
+    member.end_step("filling")
+    _expect_problems(member)
+    member.end_step("the check")
 
 
 def reserve_of_registrations(bed: Testbed) -> None:
@@ -55,9 +65,9 @@ def large_area(bed: Testbed) -> None:
     _expect_problems(member, unchecked="services")
 
 
-def _member_with_problems(bed: Testbed) -> Server:
+def _member_with_problems(bed: Testbed, memory_limit: int = MEMORY_LIMIT) -> Server:
     # A lock is stuck only after five minutes, so its contenders are created in the past.
-    member = Server(bed, LONG_SESSIONS).start(Clock(bed, days=-1).env)
+    member = Server(bed, LONG_SESSIONS, memory_limit=memory_limit).start(Clock(bed, days=-1).env)
     session = Session(member)
     roots = ("/services", "/config", "/config-status", "/locks", "/tasks-status")
     session.apply(create("/jobs"), *map(create, roots))

@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from launcher import eventually
 
 from .. import nodes
-from ..certificates import Authority
+from ..certificates import Authority, P384Authority
 from ..contenders import Rust
 from ..http_api import Caller
-from ..server import LONG_SESSIONS, Server
+from ..server import GIB, LONG_SESSIONS, Server
 from ..testbed import Testbed
 from ..zookeeper import Session, exists
 
@@ -20,6 +20,7 @@ LISTENERS = ("client", "zookeeper", "http", "feed")
 # The file is polled every 5 s, and each connection is checked every 5 s.
 CLOSED_WITHIN = 12
 EXIT_LOCK_LOST = 8
+MANY_CLIENTS = 5_000
 
 
 class Tenant:
@@ -90,6 +91,39 @@ def revoked_certificate_loses_access(bed: Testbed) -> None:
     kept.idle_session.apply(exists("/"))
     kept.idle_caller.call("services")
     kept.holder.release()
+
+
+def reload_with_many_clients(bed: Testbed) -> None:
+    root = P384Authority(bed, "root")
+    team = P384Authority(bed, "team", root)
+    crl = bed.new_path("crl.pem")
+
+    def publish_crls() -> None:
+        draft = crl.with_suffix(".new")
+        draft.write_text(root.new_crl() + team.new_crl())
+        draft.replace(crl)
+
+    publish_crls()
+    member = Server(bed, LONG_SESSIONS, *root.issue("member").flags(), f"--tls-crl={crl}", memory_limit=4 * GIB).start()
+    tls = team.issue("client").context()
+    with ThreadPoolExecutor(8) as pool:
+        sessions = list(pool.map(lambda _: Session(member, tls), range(MANY_CLIENTS)))
+    member.end_step("connecting")
+
+    team.revoke(team.issue("other").certificate)
+    publish_crls()
+    eventually("the member reloads the list", lambda: "reloaded TLS certificates" in member.log.read_text())
+    time.sleep(CLOSED_WITHIN / 2)
+    member.end_step("a list that revokes none of the clients")
+    for session in sessions:
+        session.apply(exists("/"))
+
+    root.revoke(team.certificate)
+    publish_crls()
+    started = time.monotonic()
+    eventually("all connections are closed", lambda: member.metric("quorate_connections", "zookeeper") == 0, within=120, interval=0.5)
+    print(f"the connections were closed after {time.monotonic() - started:.1f} s")
+    member.end_step("a list that revokes their CA")
 
 
 def _connections(member: Server) -> dict[str, int]:
