@@ -8,6 +8,7 @@
 #![warn(unnameable_types)]
 
 mod advice;
+mod background;
 mod blocking;
 mod clock;
 mod config;

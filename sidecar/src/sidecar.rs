@@ -6,7 +6,8 @@
 //! - `Ensemble::stop` cancels and joins the tasks of consensus, membership and replication to observers, which
 //!   `ensemble/start` and `ensemble/observer` start.
 //! - `Log::close` waits for the last flush of the write-ahead log.
-//! - Certificate and key reloads, TLS handshakes, and the gateway's probes and views are cancelled without waiting.
+//! - Certificate and key reloads, TLS handshakes, the gateway's probes and views, and whatever remains on the
+//!   background runtime are cancelled without waiting.
 //!
 //! The audit log's thread is detached.
 

@@ -84,7 +84,7 @@ impl Gateway {
             &gateway.0,
             |inner| inner.views.bytes(),
         );
-        gateway.spawn(gateway.clone().sweep());
+        gateway.spawn_in_background(gateway.clone().sweep());
         Ok(gateway)
     }
 
@@ -200,10 +200,16 @@ impl Gateway {
         response
     }
 
-    /// Runs a task until the gateway has [stopped](Gateway::stopped).
+    /// Runs a task on the current runtime until the gateway has [stopped](Gateway::stopped).
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // Boxed, so that Tokio's task code is compiled once.
         self.0.tasks.spawn(self.0.stopped.child_token().run_until_cancelled_owned(task.boxed()));
+    }
+
+    /// Like [`Gateway::spawn`], for a task whose cost grows with the data.
+    pub(crate) fn spawn_in_background(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.host().background().enter();
+        self.spawn(task);
     }
 
     /// Adds work to a graceful shutdown. The sidecar keeps serving until all such work has finished or

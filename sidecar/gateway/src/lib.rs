@@ -14,6 +14,7 @@
 extern crate schemars;
 
 mod api;
+mod background;
 mod buffers;
 mod checks;
 mod console;

@@ -56,6 +56,7 @@ pub enum Purpose {
 #[derive(Clone, Debug)]
 pub struct Pool {
     host: Host,
+    /// The runtime of the clients that hold leases.
     runtime: Handle,
     tasks: TaskTracker,
     session_timeout: Duration,
@@ -227,9 +228,12 @@ impl Pool {
         if let Some(session) = resume {
             builder = internal::resume(builder, session);
         }
+        // The heartbeats that keep locks and registrations must not wait for a report.
+        let has_leases = has_locks || key.purpose == Some(Purpose::Registrations);
+        let runtime = if has_leases { &self.runtime } else { self.host.background() };
         internal::report_full_tree(builder)
             .explain_denials(true)
-            .runtime(self.runtime.clone())
+            .runtime(runtime.clone())
             .client_name(format!("gateway {name} for {}", key.principal))
             .session_timeout(timeout)
             .request_timeout(REQUEST_TIMEOUT)

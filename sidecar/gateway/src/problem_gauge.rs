@@ -28,15 +28,16 @@ pub(crate) struct OnlyProblemGauge;
 
 impl Plugin for OnlyProblemGauge {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Started, StartError>> {
-        let task = AbortOnDropHandle::new(tokio::spawn(export(host)));
+        let task = AbortOnDropHandle::new(host.background().spawn(export(host.clone())));
         let stop = async { drop(task) }.boxed();
         async { Ok(Started { routes: axum::Router::new(), leave: async {}.boxed(), stop }) }.boxed()
     }
 }
 
-/// Runs until it is dropped.
+/// Runs until it is dropped. It belongs on the background runtime, because a check can compute for seconds.
 pub(crate) async fn export(host: Host) {
-    let problems = Arc::new(Mutex::new(None::<Vec<Problem>>));
+    // Without their texts, so that replacing many problems does not keep a scrape waiting for the lock.
+    let problems = Arc::new(Mutex::new(None::<Vec<(Area, Severity)>>));
     let scraped = Arc::new(Notify::new());
     let (found, notify) = (problems.clone(), scraped.clone());
     let gauge = host.meter().u64_observable_gauge("quorate_check_problems");
@@ -46,7 +47,7 @@ pub(crate) async fn export(host: Host) {
         let Some(found) = &*found.lock() else { return };
         for (severity, name) in [(Severity::Warning, "warning"), (Severity::Fault, "fault")] {
             for area in AREAS {
-                let count = found.iter().filter(|problem| problem.area == area && problem.kind == severity).count();
+                let count = found.iter().filter(|problem| **problem == (area, severity)).count();
                 gauge.observe(count as u64, &[KeyValue::new("area", area.name()), KeyValue::new("severity", name)]);
             }
         }
@@ -59,6 +60,7 @@ pub(crate) async fn export(host: Host) {
         let started = Instant::now();
         let found =
             if host.is_ready() && host.status().status.role == Role::Leader { Some(check(&host).await) } else { None };
+        let found = found.map(|found| found.iter().map(|problem| (problem.area, problem.kind)).collect());
         *problems.lock() = found;
         pause = (started.elapsed() * PAUSE_PER_WORK).clamp(INTERVAL, STUCK_AFTER);
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::middleware::{from_fn, from_fn_with_state};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use quorate_sidecar::{
     Running, ServerError, Sidecar,
@@ -9,7 +10,7 @@ use quorate_sidecar::{
 };
 
 use crate::{
-    api,
+    api, background,
     buffers::charge_bodies,
     console, consul, dns,
     error::name_request,
@@ -85,14 +86,16 @@ impl Plugin for Settings {
 async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::Router, StartError> {
     let registrar = Registrar::start(&gateway, &settings.registrar)?;
     dns::start(&gateway, &settings.dns).await?;
-    gateway.spawn(problem_gauge::export(gateway.host().clone()));
+    gateway.spawn_in_background(problem_gauge::export(gateway.host().clone()));
     let routes = api::routes(&gateway)
         .merge(openapi::routes())
-        .merge(holds::routes(Holds::start(&gateway, settings)))
         .merge(console::routes(&gateway))
+        .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
+        // Only routes that renew leases belong below, because they must not wait for a report.
+        .merge(holds::routes(Holds::start(&gateway, settings)))
         .merge(consul::routes(&gateway, &registrar))
         .merge(registrar::routes(registrar))
-        .layer(axum::middleware::from_fn_with_state(gateway.buffers().clone(), charge_bodies))
-        .layer(axum::middleware::from_fn(name_request));
+        .layer(from_fn_with_state(gateway.buffers().clone(), charge_bodies))
+        .layer(from_fn(name_request));
     Ok(routes.fallback(api::unknown_path).method_not_allowed_fallback(api::unknown_method))
 }

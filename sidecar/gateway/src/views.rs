@@ -237,6 +237,8 @@ pub struct Views {
     waiters: Waiters,
     limits: Limits,
     slots: Arc<Mutex<HashMap<Key, Slot>>>,
+    /// The previous result of [`Views::bytes`].
+    reported_bytes: AtomicUsize,
     /// The latest sequence number. It is locked until its snapshot is published.
     sequence: Arc<Mutex<u64>>,
 }
@@ -282,6 +284,7 @@ impl Views {
             pool,
             waiters,
             slots: Arc::default(),
+            reported_bytes: AtomicUsize::new(0),
             sequence: Arc::default(),
         }
     }
@@ -416,7 +419,7 @@ impl Views {
                 },
             }
         };
-        let task = AbortOnDropHandle::new(tokio::spawn(task.boxed()));
+        let task = AbortOnDropHandle::new(self.host.background().spawn(task.boxed()));
         slots.insert(key, Slot { view: view.clone(), permissions, bytes, used_at: Instant::now(), refreshes, task });
         Ok(view)
     }
@@ -437,8 +440,13 @@ impl Views {
         self.slots.lock().clear();
     }
 
+    /// Returns the previous result while the views are locked. Metrics are collected on the serving runtime, which must
+    /// not wait while large views are dropped.
     pub(crate) fn bytes(&self) -> usize {
-        total_bytes(&self.slots.lock())
+        if let Some(slots) = self.slots.try_lock() {
+            self.reported_bytes.store(total_bytes(&slots), Relaxed);
+        }
+        self.reported_bytes.load(Relaxed)
     }
 }
 

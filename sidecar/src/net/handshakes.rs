@@ -1,5 +1,5 @@
 //! Runs TLS handshakes on dedicated threads. When thousands of clients reconnect together, their handshakes take
-//! seconds of CPU time, which must not delay heartbeats.
+//! seconds of CPU time, which must not delay heartbeats. The same threads verify the chains that a reloaded CRL lists.
 //!
 //! Addresses whose handshakes failed recently have a lower priority: they run one at a time, and yield before each
 //! step.
@@ -10,15 +10,11 @@ use std::{
 
 use futures_util::{pending, poll};
 use parking_lot::Mutex;
-use tokio::{
-    runtime::{Builder, Runtime},
-    sync::Semaphore,
-    task::yield_now,
-    time::Instant,
-};
+use tokio::{runtime::Builder, sync::Semaphore, task::yield_now, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::handshake_backlog::Backlog;
+use crate::background::OwnedRuntime;
 
 /// A failed address is remembered for one to two times this duration.
 const REMEMBERED: Duration = Duration::from_secs(10);
@@ -29,7 +25,7 @@ const STEPS_PASSING_MAX: u32 = 4;
 
 /// The runtime for handshakes. It has one thread, or two on machines with at least eight cores.
 #[derive(Debug)]
-pub(crate) struct HandshakeThreads(Option<Runtime>);
+pub(crate) struct HandshakeThreads(OwnedRuntime);
 
 /// Schedules one listener's handshakes, so that a rejected application cannot slow a member's on the same host.
 #[derive(Debug)]
@@ -63,16 +59,7 @@ impl HandshakeThreads {
         let threads = if cores < 8 { 1 } else { 2 };
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(threads).event_interval(STEPS_PASSING_MAX).thread_name("quorate-tls");
-        Ok(Self(Some(builder.build()?)))
-    }
-}
-
-impl Drop for HandshakeThreads {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            // A blocking shutdown would panic if this is dropped in an async task.
-            runtime.shutdown_background();
-        }
+        OwnedRuntime::build(&mut builder).map(Self)
     }
 }
 
@@ -90,7 +77,6 @@ impl Handshakes {
         caller: IpAddr,
         handshake: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let runtime = self.threads.0.as_ref().expect("only `drop` takes the runtime");
         let scheduler = self.scheduler.clone();
         let has_failed = scheduler.failed.lock().contains(caller);
         let backlog = if has_failed { &self.deprioritized } else { &self.backlog };
@@ -99,7 +85,7 @@ impl Handshakes {
             drop(slot);
             handshake.await
         };
-        let task = runtime.spawn(async move { scheduler.run(caller, handshake).await });
+        let task = self.threads.0.handle().spawn(async move { scheduler.run(caller, handshake).await });
         AbortOnDropHandle::new(task).await.map_err(io::Error::other)
     }
 

@@ -1,4 +1,4 @@
-//! Starts and shuts down the gateway and its listener.
+//! Starts and shuts down the gateway, its listener and the background runtime.
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 use tracing::{Instrument as _, info};
 
 use crate::{
+    background,
     config::Settings,
     front::{
         Context, http,
@@ -35,13 +36,20 @@ pub(super) async fn start(
         connections_max: listener.as_ref().map_or(0, |listener| listener.occupancy().connections_max()),
         connections_per_address_max: settings.listeners.connections_per_address,
     };
-    let (host, in_process) = Host::new(context, settings, addresses, http_limits);
+    let background = background::start().map_err(|error| {
+        format!("failed to start the background runtime: {error}; check the limits on open files and threads")
+    })?;
+    let (host, in_process) = Host::new(context, settings, addresses, http_limits, background.handle().clone());
     if let Some(listener) = &listener {
         host.announce("http", listener.address());
     }
     let Started { routes, leave, stop } = plugin.start(host.clone()).await?;
     let http = listener.map(|listener| http::serve(listener, host, routes, context.stop_clients.clone()));
-    let serving = async { _ = tokio::join!(in_process, futures_util::future::OptionFuture::from(http)) };
+    let serving = async {
+        tokio::join!(in_process, futures_util::future::OptionFuture::from(http));
+        // The host cannot own the runtime, because the runtime's tasks hold the host.
+        drop(background);
+    };
     let shutdown = GatewayShutdown { leave: Mutex::new(Some(leave)), stop: Mutex::new(Some(stop)) };
     Ok((shutdown, tokio::spawn(serving.in_current_span().boxed())))
 }

@@ -17,7 +17,7 @@ use axum::{
     Router,
     extract::Request,
     http::{StatusCode, header},
-    middleware::map_request,
+    middleware::{from_fn_with_state, map_request},
     response::{IntoResponse, Response},
     routing::{any, get, put},
 };
@@ -28,7 +28,7 @@ pub(crate) use self::{
     file::AgentFile,
     render::consul_id,
 };
-use crate::{ApiError, Gateway, error::Unnamed, registrar::Registrar};
+use crate::{ApiError, Gateway, background, error::Unnamed, registrar::Registrar};
 
 const DATACENTER: &str = "dc1";
 /// The version whose behavior the routes follow. Clients choose features by it.
@@ -54,10 +54,12 @@ pub(crate) fn routes(gateway: &Gateway, registrar: &Registrar) -> Router {
         .route("/v1/status/leader", get(agent::leader))
         .route("/v1/agent/self", get(agent::describe))
         .route("/v1/agent/services", get(agent::services))
+        .route("/v1/agent/checks", get(agent_checks::list))
+        .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
+        // The routes below keep instances registered, so they must not wait for a report.
         .route("/v1/agent/service/register", put(agent::register))
         .route("/v1/agent/service/deregister/{*id}", put(agent::deregister))
         .route("/v1/agent/service/maintenance/{*id}", put(agent::maintenance))
-        .route("/v1/agent/checks", get(agent_checks::list))
         .route("/v1/agent/check/register", put(agent_checks::register))
         .route("/v1/agent/check/deregister/{*id}", put(agent_checks::deregister))
         .route("/v1/agent/check/{action}/{*id}", put(agent_checks::report))

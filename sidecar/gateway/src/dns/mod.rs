@@ -119,8 +119,8 @@ pub(crate) async fn start(gateway: &Gateway, settings: &DnsSettings) -> Result<(
         gateway.host().meter(),
     ));
     gateway.host().announce("dns", local);
-    gateway.spawn(serve_udp(gateway.clone(), server.clone(), Arc::new(udp)));
-    gateway.spawn(serve_tcp(gateway.clone(), server, tcp));
+    gateway.spawn_in_background(serve_udp(gateway.clone(), server.clone(), Arc::new(udp)));
+    gateway.spawn_in_background(serve_tcp(gateway.clone(), server, tcp));
     Ok(())
 }
 

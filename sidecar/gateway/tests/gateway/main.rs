@@ -1,6 +1,7 @@
 //! Tests of the gateway against real sidecars in this process.
 
 mod access;
+mod background;
 mod checks;
 mod config;
 mod config_history;

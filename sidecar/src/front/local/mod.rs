@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use opentelemetry::metrics::Meter;
 use quorate_tree::{Identity, SessionId, Zxid};
-use tokio::{io::DuplexStream, sync::watch};
+use tokio::{io::DuplexStream, runtime::Handle, sync::watch};
 
 use self::{availability::Availability, transport::Transport};
 use super::{
@@ -97,6 +97,7 @@ struct Inner {
     http_limits: ListenerLimits,
     availability: Arc<Availability>,
     transport: Transport,
+    background: Handle,
     permission_changes: watch::Receiver<u64>,
 }
 
@@ -107,6 +108,7 @@ impl Host {
         settings: &Settings,
         addresses: Vec<SocketAddr>,
         http_limits: ListenerLimits,
+        background: Handle,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let availability = Arc::new(Availability::new(context));
         let (transport, serving) = Transport::new(context);
@@ -119,9 +121,16 @@ impl Host {
             http_limits,
             availability,
             transport,
+            background,
             permission_changes,
         };
         (Self(OpaqueArc::new(inner)), async { _ = tokio::join!(serving, following) })
+    }
+
+    /// Returns the runtime for tasks whose cost grows with the data. It stops after [`Started::stop`] has completed.
+    #[must_use]
+    pub fn background(&self) -> &Handle {
+        &self.0.background
     }
 
     /// Opens a connection to the gRPC services, on which every call is made as `principal`.
