@@ -27,8 +27,11 @@ use crate::{
     der,
     read_ahead::ReadAhead,
     stream::Stream,
-    trust::{Purpose, Trust},
+    trust::{Purpose, Serials, Trust},
 };
+
+/// Verifies the signatures of a chain, and returns whether it is revoked.
+type RevocationCheck = Box<dyn FnOnce() -> bool + Send>;
 
 /// Whether clients must present a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,22 +112,38 @@ impl Acceptor {
     /// `None` if that cannot happen. Neither a replaced CA nor a wrong clock completes it.
     #[doc(hidden)]
     pub fn revocation(&self, stream: &Stream) -> Option<impl Future<Output = ()> + use<>> {
-        let (leaf, intermediates) = stream.chain().filter(|_| self.certificates.has_crl_file())?.split_first()?;
-        let leaf = leaf.clone();
-        let intermediates = intermediates.to_vec();
+        self.revocation_with(stream, |check| std::future::ready(check()))
+    }
+
+    /// Like [`Acceptor::revocation`], which only looks up serial numbers after a reload. If one matches, the chain's
+    /// signatures decide. That takes milliseconds, so `run` chooses the thread, and returns the result of the check.
+    #[doc(hidden)]
+    pub fn revocation_with<R: Fn(RevocationCheck) -> F, F: Future<Output = bool>>(
+        &self,
+        stream: &Stream,
+        run: R,
+    ) -> Option<impl Future<Output = ()> + use<R, F>> {
+        let chain: Arc<[_]> =
+            stream.chain().filter(|chain| !chain.is_empty() && self.certificates.has_crl_file())?.into();
+        let serials = Serials::of(&chain);
         let certificates = self.certificates.clone();
         let accepted_at = UnixTime::now();
         Some(async move {
             let mut checked = Weak::new();
             loop {
-                // A notification would verify the chains of all connections at the same moment.
+                // A notification would wake the tasks of all connections at the same moment.
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let trust = certificates.current().trust.clone();
-                let verify = || trust.verify(&leaf, &intermediates, Purpose::Client, accepted_at);
-                if checked.as_ptr() != Arc::as_ptr(&trust) && verify() == Err(CertificateError::Revoked.into()) {
+                let is_reloaded = checked.as_ptr() != Arc::as_ptr(&trust);
+                checked = Arc::downgrade(&trust);
+                if !is_reloaded || !trust.may_revoke(&serials) {
+                    continue;
+                }
+                let chain = chain.clone();
+                let verify = move || trust.verify(&chain[0], &chain[1..], Purpose::Client, accepted_at);
+                if run(Box::new(move || verify() == Err(CertificateError::Revoked.into()))).await {
                     return;
                 }
-                checked = Arc::downgrade(&trust);
             }
         })
     }

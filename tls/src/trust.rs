@@ -44,6 +44,25 @@ pub(crate) struct Crl {
     signer: OnceLock<Vec<u8>>,
 }
 
+/// What a CRL can name of a presented chain. Looking it up verifies no signature.
+#[derive(Debug)]
+pub(crate) struct Serials(Vec<Option<Serial>>);
+
+/// Identifies a certificate among those whose issuers have the same name.
+#[derive(Debug)]
+struct Serial {
+    issuer: Vec<u8>,
+    number: Vec<u8>,
+}
+
+impl Serials {
+    pub(crate) fn of(chain: &[CertificateDer<'_>]) -> Self {
+        let serial =
+            |certificate: Certificate| Serial { issuer: certificate.raw.issuer, number: certificate.raw.serial };
+        Self(chain.iter().map(|der| Certificate::read(der).map(serial)).collect())
+    }
+}
+
 impl Crl {
     pub(crate) fn parse(der: Vec<u8>) -> Result<Self, String> {
         match OwnedCertRevocationList::from_der(&der) {
@@ -131,6 +150,21 @@ impl Trust {
     /// The CA names that a server sends so that clients can select a certificate.
     pub(crate) fn subjects(&self) -> Vec<DistinguishedName> {
         self.anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect()
+    }
+
+    /// Returns `false` only if [`Trust::verify`] cannot reject the chain as revoked.
+    ///
+    /// A match is not a verdict: another key with the issuer's name may have signed the CRL, and the verified path may
+    /// not include every presented certificate.
+    pub(crate) fn may_revoke(&self, chain: &Serials) -> bool {
+        chain.0.iter().any(|serial| serial.as_ref().is_none_or(|serial| self.may_revoke_certificate(serial)))
+    }
+
+    fn may_revoke_certificate(&self, Serial { issuer, number }: &Serial) -> bool {
+        let is_listed = |crl: &Crl| crl.list.issuer() == issuer && !matches!(crl.list.find_serial(number), Ok(None));
+        // An anchor is revoked only through an issuer in the CA file, so this also covers a presented anchor.
+        let is_revoked_issuer = |index: usize| self.revoked[index] && *self.anchors[index].subject == **issuer;
+        self.crls.iter().any(is_listed) || (0..self.anchors.len()).any(is_revoked_issuer)
     }
 
     /// Verifies a chain. Host names are not checked.

@@ -214,8 +214,15 @@ impl<S: Unpin> Connection<S> {
 }
 
 impl Connection {
-    fn close_on_revocation(&self, security: &ListenerTls) -> Option<AbortOnDropHandle<()>> {
-        let revocation = security.acceptor.revocation(&self.stream)?;
+    fn close_on_revocation(&self, security: &Arc<ListenerTls>) -> Option<AbortOnDropHandle<()>> {
+        let listener = security.clone();
+        let caller = self.peer.ip();
+        // A revoked CA makes all of its clients due for a check within seconds.
+        let revocation = security.acceptor.revocation_with(&self.stream, move |check| {
+            let listener = listener.clone();
+            // Boxed, so that an idle connection does not pay for it. A check that fails counts as a revocation.
+            Box::pin(async move { listener.handshakes.run(caller, async { check() }).await.unwrap_or(true) })
+        })?;
         let abort = self.abort.clone();
         Some(AbortOnDropHandle::new(tokio::spawn(async move {
             revocation.await;

@@ -175,6 +175,62 @@ async fn open_connection_is_revoked_only_by_a_crl_that_lists_its_chain() {
     }
 }
 
+/// What a reload did to an open connection.
+#[derive(Debug, PartialEq)]
+enum Reload {
+    LookedUp,
+    Verified,
+    Revoked,
+}
+
+#[tokio::test]
+async fn reload_verifies_signatures_only_if_a_serial_number_matches() {
+    let namesake = root().ca("team");
+    let root = root();
+    let [division, retired] = ["division", "retired"].map(|name| root.ca(name));
+    let team = division.ca("team");
+    let ann = team.leaf("ann");
+    let cases = [
+        (team.crl(&[]), Reload::LookedUp),
+        (team.crl(&[&team.leaf("eve")]), Reload::LookedUp),
+        // The same serial number, from another issuer.
+        (root.crl(&[&root.leaf("ann")]), Reload::LookedUp),
+        (root.crl(&[&retired]), Reload::LookedUp),
+        // The same serial number and issuer name, from another key.
+        (team.crl(&[]) + &namesake.crl(&[&ann]), Reload::Verified),
+        (team.crl(&[&ann]), Reload::Revoked),
+        (division.crl(&[&team]), Reload::Revoked),
+        // Only the CA file has this certificate.
+        (root.crl(&[&division]), Reload::Revoked),
+    ];
+    for (index, (crls, expected)) in cases.into_iter().enumerate() {
+        let files = Files::new(&[&root.leaf("server")], &[&root, &division, &retired]);
+        let server = files.write("crl", root.crl(&[])).load();
+        let acceptor = Acceptor::new(server.clone(), Clients::HaveCertificates, &[]);
+        let connector = Connector::new(Files::new(&[&ann, &team], &[&root]).load(), &[]);
+        let stream = meet(&acceptor, &connector, "q1").await.0.unwrap();
+        let checks = std::cell::Cell::new(0);
+        let revocation = acceptor.revocation_with(&stream, |check| {
+            checks.set(checks.get() + 1);
+            std::future::ready(check())
+        });
+
+        files.write("crl", crls);
+        assert_eq!(server.refresh(), Change::Replaced);
+        tokio::time::pause();
+        let is_revoked = tokio::time::timeout(Duration::from_secs(60), revocation.unwrap()).await.is_ok();
+        tokio::time::resume();
+
+        let found = match (checks.get(), is_revoked) {
+            (0, false) => Reload::LookedUp,
+            (1, false) => Reload::Verified,
+            (1, true) => Reload::Revoked,
+            other => panic!("case {index}: unexpected checks and verdict {other:?}"),
+        };
+        assert_eq!(found, expected, "case {index}");
+    }
+}
+
 #[tokio::test]
 async fn a_crl_applies_only_to_the_key_that_signed_it() {
     let old = root();
