@@ -101,8 +101,10 @@ impl<T> Cache<T> {
 
     /// Whether the entries are up to date. They are stale while the client is disconnected.
     pub fn freshness(&self) -> Freshness {
-        let state = self.state.borrow();
-        Freshness::of(&self.inner.client, state.settled_epoch, state.stale_since)
+        Freshness::of(&self.inner.client, || {
+            let state = self.state.borrow();
+            (state.settled_epoch, state.stale_since)
+        })
     }
 
     /// Waits until the cache includes the write with this zxid, which must have changed one of its nodes.

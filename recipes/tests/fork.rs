@@ -3,13 +3,13 @@
 use std::fmt::Display;
 
 use futures_util::FutureExt;
-use quorate::{Client, internal::simulate_fork};
+use quorate::{Client, SessionState, internal::simulate_fork};
 use quorate_recipes::{
     App, Cache, CancellationToken, Config, Counter, Discovery, Election, Instance, Locks, Mutex, Registry,
     discovery::Status,
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::wait::PATIENCE;
+use quorate_testkit::wait::{PATIENCE, eventually};
 
 /// The call must fail in its first poll, because the child of a fork has no thread that could wake it.
 #[track_caller]
@@ -57,4 +57,32 @@ async fn calls_fail_instead_of_waiting_for_the_threads_of_the_parent() {
     assert_fails(locks.run(1, async |_| anyhow::Ok(())));
     assert_fails(election.try_run(CancellationToken::new(), async |_| anyhow::Ok(())));
     assert_fails(App::new(&client, instance()).handle_signals(false).run(async |_| anyhow::Ok(())));
+}
+
+#[quorate_testkit::test]
+async fn inherited_data_is_stale_and_the_client_is_closed() {
+    let ensemble = TestEnsemble::start(1).await.unwrap();
+    let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
+    let discovery = Discovery::spring(&client);
+    let view = discovery.service("orders").watch().await.unwrap();
+    let services = discovery.watch_services().await.unwrap();
+    let config = Config::spring(&client).application("orders").await.unwrap();
+    let cache = Cache::new(&client, "/cached").await.unwrap();
+    let (sender, started) = tokio::sync::oneshot::channel();
+    let app = App::new(&client, Instance::builder("proxy")).register(false).handle_signals(false);
+    tokio::spawn(app.run(async move |running| {
+        sender.send(running).unwrap();
+        std::future::pending::<anyhow::Result<()>>().await
+    }));
+    let running = started.await.unwrap();
+    let all = || [view.freshness(), services.freshness(), config.freshness(), cache.freshness(), running.freshness()];
+    eventually("fresh data", async || all().iter().all(|freshness| freshness.is_fresh())).await;
+
+    simulate_fork(&client);
+
+    let inherited = all();
+    assert!(inherited.iter().all(|freshness| !freshness.is_fresh()), "{inherited:?}");
+    assert_eq!(client.state(), SessionState::Closed);
+    tokio::time::sleep(PATIENCE).await;
+    assert_eq!(all(), inherited, "the age must grow");
 }

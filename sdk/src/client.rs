@@ -52,7 +52,8 @@ const TLS_PATIENCE: Duration = Duration::from_secs(5);
 /// # Forks
 ///
 /// The session and the threads of a client stay with the process that created it. In the child of a fork, its requests
-/// fail with [`Error::Config`], and its existing watches receive no events. Create a new client there.
+/// fail with [`Error::Config`], its existing watches receive no events, and its [state](Client::state) is
+/// [`SessionState::Closed`]. Create a new client there.
 ///
 /// # Many ephemeral nodes
 ///
@@ -114,6 +115,10 @@ impl Client {
     /// The state can be stale right after the machine resumes from suspend. To decide whether a lock or an ephemeral
     /// node is still yours, use [`SessionView::is_live`].
     pub fn state(&self) -> SessionState {
+        // Check the process first: after a fork, a thread that no longer exists may hold the lock.
+        if self.core.runtime.inherited_since().is_some() {
+            return SessionState::Closed;
+        }
         self.core.states.state()
     }
 

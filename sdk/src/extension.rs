@@ -1,6 +1,10 @@
 //! Lets the recipes attach state and tasks to a client. This is not a stable API.
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::FutureExt as _;
 use tokio::{runtime::Handle, task::JoinHandle};
@@ -27,9 +31,19 @@ pub fn check_process(client: &Client) -> crate::Result<()> {
     client.core.runtime.check_process()
 }
 
+/// In the child of a fork, returns the earliest time at which the fork can have happened. This takes no lock.
+pub fn inherited_since(client: &Client) -> Option<Instant> {
+    client.core.runtime.inherited_since()
+}
+
 /// Makes [`check_process`] fail from now on. It is for tests, because a real fork needs unsafe code.
 pub fn simulate_fork(client: &Client) {
     client.core.runtime.simulate_fork();
+}
+
+/// The prefix of the client's paths, which is empty without a namespace.
+pub fn namespace(client: &Client) -> &str {
+    client.ns.prefix()
 }
 
 /// The configured endpoints, except for loopback and Unix sockets, as `host:port`.

@@ -155,9 +155,9 @@ pub mod internal {
         duration::parse as parse_duration,
         environment::set_up as from_variables,
         extension::{
-            application_runtime, check_process, default_acl, delay_release, holders, locked_work, remote_endpoints,
-            report_full_tree, resume, saved_session, shared_state, shutdown, simulate_fork, spawn_deferred,
-            spawn_deferred_by, spawn_updater, timer_runtime, track_deletions,
+            application_runtime, check_process, default_acl, delay_release, holders, inherited_since, locked_work,
+            namespace, remote_endpoints, report_full_tree, resume, saved_session, shared_state, shutdown,
+            simulate_fork, spawn_deferred, spawn_deferred_by, spawn_updater, timer_runtime, track_deletions,
         },
         operations::entry::{Join, leave},
         operations::identity::audit_failure,

@@ -3,7 +3,7 @@
 use std::{fmt::Display, panic::Location, time::Duration};
 
 use futures_util::{FutureExt, TryFutureExt};
-use quorate::{Client, RetryPolicy};
+use quorate::{Client, RetryPolicy, internal::inherited_since};
 use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -83,7 +83,8 @@ impl Running {
     /// settings are stale.
     #[must_use]
     pub fn freshness(&self) -> Freshness {
-        self.state.read(|state| state.stale_since).map_or(Freshness::Fresh, |since| Freshness::Stale { since })
+        let since = inherited_since(&self.client).or_else(|| self.state.read(|state| state.stale_since));
+        since.map_or(Freshness::Fresh, |since| Freshness::Stale { since })
     }
 
     /// Returns the readiness of the service, for probes.

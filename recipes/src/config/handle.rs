@@ -125,8 +125,11 @@ impl Config {
 
     /// Whether the settings are up to date. They are stale while the client is disconnected.
     pub fn freshness(&self) -> Freshness {
-        let state = self.inner.state.borrow();
-        self.client().map_or(Freshness::Fresh, |client| Freshness::of(client, state.settled_epoch, state.stale_since))
+        let Some(client) = self.client() else { return Freshness::Fresh };
+        Freshness::of(client, || {
+            let state = self.inner.state.borrow();
+            (state.settled_epoch, state.stale_since)
+        })
     }
 
     /// Returns a stream of the current settings, and then of the settings after each change. A slow consumer skips to the

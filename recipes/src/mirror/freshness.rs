@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::Client;
+use quorate::{Client, internal::inherited_since};
 
 /// Whether data served from memory is up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub enum Freshness {
     Fresh,
     /// This is the last known data. It may have changed since.
     Stale {
-        /// When it became stale.
+        /// When it became stale. In the child of a fork, this is when the parent created the client.
         since: std::time::Instant,
     },
 }
@@ -32,8 +32,13 @@ impl Freshness {
         }
     }
 
-    /// The freshness of data that settled in this client epoch, and that may have become stale since.
-    pub(crate) fn of(client: &Client, settled_epoch: u64, stale_since: Option<std::time::Instant>) -> Self {
+    /// The freshness of data. `read` returns the client epoch in which it settled, and when it became stale since.
+    pub(crate) fn of(client: &Client, read: impl FnOnce() -> (u64, Option<std::time::Instant>)) -> Self {
+        // Check the process first: after a fork, a thread that no longer exists may hold the lock that `read` takes.
+        if let Some(since) = inherited_since(client) {
+            return Self::Stale { since };
+        }
+        let (settled_epoch, stale_since) = read();
         match stale_since {
             Some(since) => Self::Stale { since },
             // The owner has not yet seen the state change.

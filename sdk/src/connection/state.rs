@@ -44,7 +44,7 @@ pub enum SessionState {
         /// Why the session was lost.
         reason: LostReason,
     },
-    /// The client was closed. This state is final.
+    /// The client was closed, or this process has inherited it through a fork. This state is final.
     Closed,
 }
 

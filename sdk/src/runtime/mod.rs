@@ -19,7 +19,7 @@ use std::{
         atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     thread::available_parallelism,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -133,6 +133,7 @@ pub(crate) struct ClientRuntime {
     named: Option<Handle>,
     /// The process that has the threads.
     process: AtomicU32,
+    created: Instant,
 }
 
 impl ClientRuntime {
@@ -145,6 +146,7 @@ impl ClientRuntime {
             updates: named.is_none().then_some(updates),
             named,
             process: process.into(),
+            created: Instant::now(),
         })
     }
 
@@ -156,6 +158,7 @@ impl ClientRuntime {
             updates: None,
             named: Some(runtime),
             process: process_id().into(),
+            created: Instant::now(),
         }
     }
 
@@ -193,6 +196,11 @@ impl ClientRuntime {
         }
         let message = format!("cannot use a client that process {parent} created before a fork; create a new client");
         Err(Error::Config { message })
+    }
+
+    /// In the child of a fork, returns the earliest time at which the fork can have happened. This takes no lock.
+    pub(crate) fn inherited_since(&self) -> Option<Instant> {
+        (process_id() != self.process.load(Ordering::Relaxed)).then_some(self.created)
     }
 
     /// Makes this process count as the child of a fork.
@@ -288,6 +296,7 @@ mod tests {
                 updates: client.updates,
                 named: None,
                 process: process_id().into(),
+                created: Instant::now(),
             });
             let others: Vec<_> = others.collect();
             let may_wait = client_runtime.shared().spawn(async move { others.iter().any(ClientRuntime::may_wait) });

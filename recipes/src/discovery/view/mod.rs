@@ -352,11 +352,11 @@ impl ServiceView {
     /// removed. A view that starts during the wait for old leases uses the retained copies of the restored
     /// registrations. A view that was already running keeps its own instances instead.
     pub fn freshness(&self) -> Freshness {
-        let state = self.inner.state.borrow();
-        match &self.inner.client {
-            Some(client) => Freshness::of(client, state.settled_epoch, state.stale_since),
-            None => Freshness::Fresh,
-        }
+        let Some(client) = &self.inner.client else { return Freshness::Fresh };
+        Freshness::of(client, || {
+            let state = self.inner.state.borrow();
+            (state.settled_epoch, state.stale_since)
+        })
     }
 
     /// Returns a stream of changes to [`ServiceView::instances`], starting with an [`Added`](Change::Added) for each

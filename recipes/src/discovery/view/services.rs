@@ -149,8 +149,10 @@ impl ServiceList {
     /// Returns whether the list is up to date. It is stale while the client is disconnected, and while it includes
     /// instances that have not registered again after a restore or recovery.
     pub fn freshness(&self) -> Freshness {
-        let state = self.state.borrow();
-        Freshness::of(&self.client, state.settled_epoch, state.stale_since)
+        Freshness::of(&self.client, || {
+            let state = self.state.borrow();
+            (state.settled_epoch, state.stale_since)
+        })
     }
 }
 
