@@ -316,3 +316,63 @@ fn permits_limit_the_commands_that_run_at_the_same_time() {
     assert!(third.code == Some(7) && third.err.contains("held by sh"), "{third:?}");
     assert_eq!(run(&mut setup.lock(&["--permits", "0"], "true")).code, Some(2));
 }
+
+/// Runs `quorate lock` as the first process of a container. It is also the only one that could reap orphans.
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "second tier: needs unprivileged PID namespaces"]
+fn lock_ends_as_pid_1_after_all_processes_of_the_command() {
+    let setup = Setup::start(1);
+    let script = "(trap 'sleep 0.5; echo > cleaned; exit' TERM; kill 1; while :; do sleep 0.05; done) & wait";
+    let lock = setup.lock(&[], script);
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--pid", "--fork", "--kill-child"]).arg(lock.get_program()).args(lock.get_args());
+    command.env("QUORATE_ENDPOINT", setup.ensemble.endpoint(1)).current_dir(setup.dir.path());
+
+    let output = run(&mut command);
+
+    assert_eq!(output.code, Some(143), "{output:?}");
+    assert!(setup.file("cleaned").exists());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn lock_ends_although_sigchld_is_blocked() {
+    let setup = Setup::start(1);
+    let lock = setup.lock(&[], "exit 3");
+    let mut command = Command::new("env");
+    command.arg("--block-signal=CHLD").arg(lock.get_program()).args(lock.get_args());
+
+    assert_eq!(run(command.env("QUORATE_ENDPOINT", setup.ensemble.endpoint(1))).code, Some(3));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn orphans_of_a_running_command_are_adopted_and_reaped() {
+    let setup = Setup::start(1);
+    let script = "(sleep 60 & echo $! > orphan); orphan=$(cat orphan); \
+                  parent=$(cut -d ' ' -f 4 /proc/$orphan/stat); kill $orphan; \
+                  while [ -e /proc/$orphan ]; do sleep 0.05; done; [ $parent = $PPID ]";
+
+    assert_eq!(run(&mut setup.lock(&[], script)).code, Some(0));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn command_that_a_prompt_has_stopped_is_reported_and_can_be_interrupted() {
+    let setup = Setup::start(1);
+    // Like ssh, the child uses the terminal again while it handles the signal.
+    let script = "(trap 'while kill -0 $$; do sleep 0.05; done; stty echo < /dev/tty; echo > cleaned; exit' TERM; \
+                  cut -d ' ' -f 4 /proc/$PPID/stat > holder; head -n 1 /dev/tty) & wait";
+    let mut command = Command::new("script");
+    command.args(["-qec", r#""$Q" lock job -- sh -c "$SCRIPT""#, "/dev/null"]).stdin(std::process::Stdio::piped());
+    command.env("Q", quorate([""]).get_program()).env("SCRIPT", script).env("SHELL", "/bin/sh");
+    let mut terminal = start(command.env("QUORATE_ENDPOINT", setup.ensemble.endpoint(1)).current_dir(setup.dir.path()));
+
+    terminal.out("the command is stopped because it used the terminal");
+    let holder = Pid::from_raw(setup.written("holder").trim().parse().unwrap()).unwrap();
+    rustix::process::kill_process(holder, Signal::TERM).unwrap();
+
+    assert_eq!(terminal.end().code, Some(143));
+    assert!(setup.file("cleaned").exists());
+}

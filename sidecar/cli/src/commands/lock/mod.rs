@@ -312,6 +312,11 @@ impl Lock {
                     Happening::Ended(code) => return Ok(Outcome { code, ..outcome }),
                     Happening::Event(Event::Started(_)) => {}
                     Happening::Event(Event::NotStarted(message)) => outcome.not_started = Some(message),
+                    Happening::Event(Event::Suspended) => output::message(format_args!(
+                        "the command is stopped because it used the terminal, as a prompt does, and lock {} is still \
+                         held; press Ctrl-C, and run it without prompts",
+                        self.name
+                    )),
                     Happening::Event(event @ (Event::Terminated | Event::Killed)) => {
                         outcome.stopped = true;
                         let signal = if event == Event::Killed { "SIGKILL" } else { "SIGTERM" };

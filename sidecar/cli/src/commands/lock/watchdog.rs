@@ -6,19 +6,22 @@
 //! the grace period. Signals go to the command's whole process group.
 //!
 //! The watchdog has its own process group, so that signals meant for `quorate lock` do not reach it.
+//!
+//! A zombie counts as a member of its process group, and the first process of a container may never reap it. On Linux,
+//! the watchdog therefore adopts and reaps the command's orphans.
 
 use std::{
     ffi::OsString,
-    os::unix::process::ExitStatusExt,
+    os::unix::process::{CommandExt, ExitStatusExt},
     path::PathBuf,
-    process::{ExitCode, ExitStatus, Stdio},
+    process::{Command, ExitCode, ExitStatus, Stdio},
     time::Duration,
 };
 
 use clap::{Args, ValueEnum};
 use rustix::{
     io::Errno,
-    process::{Pid, Signal, kill_process_group, test_kill_process_group},
+    process::{Pid, Signal, WaitOptions, kill_process_group, setpgid, setsid, test_kill_process_group, wait},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -26,9 +29,8 @@ use tokio::{
         UnixStream,
         unix::{OwnedReadHalf, OwnedWriteHalf},
     },
-    process::{Child, Command},
     select,
-    signal::unix::{SignalKind, signal},
+    signal::unix::{self, SignalKind, signal},
     time::{MissedTickBehavior, interval},
 };
 
@@ -48,6 +50,8 @@ const KILL_AHEAD: Duration = Duration::from_millis(200);
 
 /// Signals that ask a command to terminate.
 const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
+/// Signals that suspend a background process group when it uses the terminal.
+const SUSPENDING: [i32; 2] = [Signal::TTIN.as_raw(), Signal::TTOU.as_raw()];
 
 /// What to do with the command when the lock is no longer guaranteed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -83,6 +87,8 @@ struct Watch {
     stage: Stage,
     /// Whether a terminating signal was forwarded. The command's children may still be exiting after it has.
     asked_to_stop: bool,
+    /// The status of the command's first process, once it has exited.
+    status: Option<ExitStatus>,
     event: OwnedWriteHalf,
 }
 
@@ -121,8 +127,13 @@ impl Watchdog {
                 ),
             ));
         };
-        let (mut child, group) = match start(&self.command) {
-            Ok(started) => started,
+        let children = signal(SignalKind::child())
+            .map_err(|error| broken(&self.command, &format_args!("handle SIGCHLD: {error}")))?;
+        // If a sandbox forbids this, the system's init reaps the orphans.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        let group = match start(&self.command) {
+            Ok(group) => group,
             Err((code, message)) => {
                 say(&mut event, &Event::NotStarted(message)).await;
                 return Ok(ExitCode::from(code));
@@ -136,17 +147,15 @@ impl Watchdog {
             on_loss: self.on_loss,
             stage: Stage::Held { until },
             asked_to_stop: false,
+            status: None,
             event,
         };
-        let status = watch.until_the_end(&mut child, instructions).await.map_err(|error| {
-            broken(&self.command, &format_args!("wait for process {}: {error}", group.as_raw_pid()))
-        })?;
-        Ok(ExitCode::from(code(status)))
+        Ok(ExitCode::from(code(watch.until_the_end(children, instructions).await)))
     }
 }
 
 /// Starts the command in a process group of its own.
-fn start(command: &[OsString]) -> Result<(Child, Pid), (u8, String)> {
+fn start(command: &[OsString]) -> Result<Pid, (u8, String)> {
     let (program, args) = command.split_first().expect("clap requires one");
     let started = Command::new(program).args(args).stdin(Stdio::inherit()).process_group(0).spawn();
     let child = started.map_err(|error| {
@@ -154,25 +163,28 @@ fn start(command: &[OsString]) -> Result<(Child, Pid), (u8, String)> {
         let code = if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 };
         (code, format!("failed to run {}: {error}; check that the program exists and is executable", program.display()))
     })?;
-    let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    Ok((child, id.expect("it was not waited for yet")))
+    Ok(Pid::from_child(&child))
 }
 
 impl Watch {
     async fn until_the_end(
         mut self,
-        child: &mut Child,
+        mut children: unix::Signal,
         mut instructions: Lines<BufReader<OwnedReadHalf>>,
-    ) -> std::io::Result<ExitStatus> {
+    ) -> ExitStatus {
         let mut look = interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut told = true;
-        let mut ended = None;
-        // The next holder must not overlap with processes that the command left behind.
-        while ended.is_none() || self.waits_for_stragglers() {
+        loop {
+            // Do this on every tick too, because this process may have inherited a mask that blocks SIGCHLD.
+            self.reap().await;
+            // The next holder must not overlap with processes that the command left behind.
+            if let Some(status) = self.status.filter(|_| !self.waits_for_stragglers()) {
+                return status;
+            }
             select! {
                 biased;
-                status = child.wait(), if ended.is_none() => ended = Some(status?),
+                _ = children.recv() => {}
                 instruction = next(&mut instructions), if told => match instruction {
                     Some(instruction) => self.obey(instruction).await,
                     // `quorate lock` has exited, so its session is no longer renewed.
@@ -184,7 +196,35 @@ impl Watch {
                 _ = look.tick() => self.look().await,
             }
         }
-        Ok(ended.expect("it was waited for"))
+    }
+
+    /// Collects the changes of all children, including adopted ones.
+    async fn reap(&mut self) {
+        // The only possible error is that there is no child.
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            match status.stopping_signal() {
+                _ if pid != self.group => {}
+                Some(signal) if SUSPENDING.contains(&signal) => say(&mut self.event, &Event::Suspended).await,
+                Some(_) => {}
+                None => {
+                    self.status = Some(ExitStatus::from_raw(status.as_raw()));
+                    self.orphan_stragglers();
+                }
+            }
+        }
+    }
+
+    /// Leaves the terminal's session, so that the remaining processes form an orphaned process group. Using the terminal
+    /// then fails, instead of suspending them forever.
+    fn orphan_stragglers(&self) {
+        if self.waits_for_stragglers() {
+            // The leader of a process group cannot start a session, so join the command's group for a moment, without
+            // being suspended with it. That fails only if the group is empty.
+            let _handled = SUSPENDING.map(|number| signal(SignalKind::from_raw(number)));
+            if setpgid(None, Some(self.group)).and_then(|()| setsid()).is_ok() {
+                self.signal(Signal::CONT);
+            }
+        }
     }
 
     fn waits_for_stragglers(&self) -> bool {

@@ -24,6 +24,8 @@ pub(super) enum Event {
     Started(u32),
     /// The command could not be started.
     NotStarted(String),
+    /// The command was suspended because it used the terminal.
+    Suspended,
     /// The command was sent SIGTERM because the lock was no longer guaranteed.
     Terminated,
     /// The command was sent SIGKILL.
