@@ -18,6 +18,7 @@ use quorate_tls::{Certificates, Connector, Own, Sources};
 
 use super::{
     exit::{self, Exit, Failure},
+    namespace,
     output::Format,
     signals::{LEAVING_MAX, Stop},
 };
@@ -110,7 +111,7 @@ impl Ensemble {
         self.endpoint.join(",")
     }
 
-    /// The environment variables that let a child process connect to the same ensemble.
+    /// The environment variables that let a child process connect to the same ensemble and namespace.
     pub(super) fn environment(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         let files = [
             ("QUORATE_TLS_CA", &self.tls_ca),
@@ -119,7 +120,9 @@ impl Ensemble {
             ("QUORATE_TOKEN_FILE", &self.token_file),
         ];
         let files = files.map(|(name, path)| Some((name, path.clone()?.into_os_string())));
-        [("QUORATE_ENDPOINT", self.endpoints().into())].into_iter().chain(files.into_iter().flatten())
+        let prefix = namespace::prefix();
+        let namespace = (!prefix.is_empty()).then(|| (namespace::VARIABLE, prefix.into()));
+        [("QUORATE_ENDPOINT", self.endpoints().into())].into_iter().chain(files.into_iter().flatten()).chain(namespace)
     }
 
     /// The endpoints as parsed by the client.
@@ -283,7 +286,7 @@ impl Ensemble {
         let connect_timeout = self.timeout / 4;
         let mut builder =
             Client::builder(&self.endpoint).connect_timeout(connect_timeout).request_timeout(self.timeout);
-        builder = builder.tls(self.tls()?).explain_denials(true);
+        builder = builder.tls(self.tls()?).explain_denials(true).namespace(namespace::prefix());
         if let Some(file) = &self.token_file {
             builder = builder.token_file(file);
         }

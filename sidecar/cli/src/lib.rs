@@ -20,6 +20,7 @@ use tokio::runtime;
 mod commands;
 mod ensemble;
 mod exit;
+mod namespace;
 mod output;
 mod progress;
 #[cfg(test)]
@@ -42,6 +43,7 @@ use output::Format;
 /// A ZooKeeper-compatible coordination service: service discovery, locks, leader election and live configuration
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = exit::HELP, max_term_width = 110)]
+#[command(mut_subcommands = namespace::add_option)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
@@ -122,15 +124,19 @@ pub fn run() -> ExitCode {
         exit::COMMAND.get_or_init(|| subcommands.fold("quorate".into(), |words, (word, _)| format!("{words} {word}")));
         suggestion::init(Cli::command, &matches);
         let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
-        Ok((cli, output_format(&matches)))
+        Ok((cli, matches))
     };
-    let (parsed, format) = match Cli::command().try_get_matches_from(&args).and_then(parse).map_err(with_tip) {
+    let (parsed, matches) = match Cli::command().try_get_matches_from(&args).and_then(parse).map_err(with_tip) {
         Ok(parsed) => parsed,
         Err(error) if error.use_stderr() && serve::wants_json(&args) => {
             return Failure::new(Exit::Usage, error.to_string().trim_end()).report(Format::Json);
         }
         Err(error) => error.exit(),
     };
+    let format = output_format(&matches);
+    if let Err(failure) = namespace::init(&matches, format) {
+        return failure.report(format);
+    }
     match parsed.command {
         Some(command) => command.run(format),
         None => {
@@ -160,7 +166,7 @@ fn with_tip(mut error: clap::Error) -> clap::Error {
 /// The connection options may precede the subcommand, as in `quorate --endpoint URL status`. This moves them after it,
 /// where clap expects them. Arguments that start with anything else are left unchanged.
 fn move_options_after_command(mut args: Vec<OsString>) -> Vec<OsString> {
-    let shared = ensemble::Ensemble::augment_args(clap::Command::new("shared"));
+    let shared = ensemble::Ensemble::augment_args(clap::Command::new("shared")).arg(namespace::option());
     let takes = |text: &str| {
         let spelt = |arg: &clap::Arg| {
             arg.get_long().is_some_and(|long| text.strip_prefix("--") == Some(long))

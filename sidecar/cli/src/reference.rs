@@ -96,7 +96,9 @@ fn describe(command: &Command, text: &mut String) {
             writeln!(text, "{}", table(own.into_iter())).unwrap();
         }
         if !shared.is_empty() {
-            text.push_str("Accepts the [connection options](#connection-options).\n\n");
+            let has_namespace = shared.iter().any(|arg| arg.get_id() == "namespace");
+            let exception = if has_namespace { "" } else { " except `--namespace`" };
+            writeln!(text, "Accepts the [connection options](#connection-options){exception}.\n").unwrap();
         }
     }
     subcommands(command).for_each(|command| describe(command, text));

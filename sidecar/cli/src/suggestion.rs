@@ -9,7 +9,8 @@ use clap::{ArgMatches, Command, parser::ValueSource};
 use quorate_reports::shell_word;
 
 /// `--auth` is omitted because it is a secret.
-const CARRIED: [&str; 7] = ["root", "endpoint", "tls-ca", "tls-cert", "tls-key", "token-file", "auth-file"];
+const CARRIED: [&str; 8] =
+    ["root", "namespace", "endpoint", "tls-ca", "tls-cert", "tls-key", "token-file", "auth-file"];
 
 static INVOCATION: OnceLock<Invocation> = OnceLock::new();
 

@@ -98,12 +98,18 @@ pub struct Listing {
     pub tasks: Vec<TaskReport>,
 }
 
-/// Lists the locks and the reports on tasks together, because both take a listing of the same nodes.
+/// Lists the locks and the reports on tasks together, because both take a listing of the same nodes. Only those
+/// in the client's namespace are listed, with paths relative to it.
 ///
 /// # Errors
 /// See [`Admin::ephemerals`].
 pub async fn list(client: &Client, admin: &Admin, stuck_after: Duration) -> Result<Listing> {
-    let nodes = admin.ephemerals(EphemeralFilter::default().sequential().data(DATA_BYTES_MAX)).await?;
+    let mut nodes = admin.ephemerals(EphemeralFilter::default().sequential().data(DATA_BYTES_MAX)).await?;
+    let namespace = quorate::internal::namespace(client);
+    nodes.retain(|node| node.path.strip_prefix(namespace).is_some_and(|rest| rest.starts_with('/')));
+    for node in &mut nodes {
+        node.path.drain(..namespace.len());
+    }
     let locks = stream::iter(inspect::queues(&nodes)).map(|queue| Lock::new(client, queue, stuck_after));
     let mut locks: Vec<_> = locks.buffered(CONCURRENT_READS_MAX).try_collect().await?;
     locks.sort_by_key(|lock| lock.problem.is_none());

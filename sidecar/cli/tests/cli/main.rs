@@ -17,6 +17,7 @@ mod long_lists;
 mod members;
 mod membership;
 mod memory_warnings;
+mod namespace;
 mod nodes;
 mod observers;
 mod print_settings;

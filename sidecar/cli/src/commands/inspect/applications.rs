@@ -4,7 +4,11 @@ use clap::Args;
 use quorate_reports::{Area, Findings, Problem, Unchecked};
 
 use super::StuckAfter;
-use crate::ensemble::Ensemble;
+use crate::{
+    ensemble::Ensemble,
+    exit::{Exit, Failure},
+    namespace,
+};
 
 #[derive(Args, Debug)]
 pub(crate) struct Applications {
@@ -23,6 +27,10 @@ impl Applications {
             return Vec::new();
         }
         let findings = ensemble.with_client(async |client| {
+            let prefix = namespace::prefix();
+            if !prefix.is_empty() && matches!(client.exists("/").await, Ok(None)) {
+                return Err(Failure::new(Exit::NotFound, format_args!("namespace {prefix} does not exist")));
+            }
             ensemble
                 .within(quorate_reports::check_applications(client, &ensemble.admin()?, self.stuck_after.get()))
                 .await
