@@ -220,10 +220,11 @@ impl<'a> App<Check<'a>> {
 
     /// Sets whether the instance is registered. The default is `true`. Without a registration, callers cannot discover
     /// the service, and its readiness depends only on its own status and checks. The instance then needs no address or port.
+    /// It still runs its jobs, leaders and partitions.
     ///
     /// ```
-    /// # fn example(app: quorate_recipes::App, is_laptop: bool) {
-    /// let app = app.register(!is_laptop);
+    /// # fn example(app: quorate_recipes::App, is_worker: bool) {
+    /// let app = app.register(!is_worker);
     /// # }
     /// ```
     pub fn register(mut self, register: bool) -> Self {

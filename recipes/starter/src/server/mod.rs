@@ -109,10 +109,12 @@ impl Server {
         let local = &self.parts.boot.settings.local;
         let Some(listener) = &self.listener else {
             tracing::info!("server.port is -1, so this instance serves no routes and is not registered");
+            self.warn_of_initial_status("server.port");
             return Ok(App::new(client, Instance::builder(&local.name)).register(false));
         };
         if let Some(key) = local.registration_disabled_by()? {
             tracing::info!(key, "registration is switched off, so callers cannot discover this instance");
+            self.warn_of_initial_status(key);
             let instance = Instance::builder(&local.name).listener(listener);
             return Ok(App::new(client, instance).register(false));
         }
@@ -125,6 +127,18 @@ impl Server {
         let registry = Registry::curator(client, &local.discovery_root, PayloadProfile::Spring);
         let instance = self.instance(listener)?.meta(SERVICE_KEY, &identity.service);
         Ok(App::new(client, instance).registry(registry).initial_status(status))
+    }
+
+    /// Warns if the service has an initial status, although `key` switches its registration off.
+    fn warn_of_initial_status(&self, key: &str) {
+        let snapshot = self.parts.boot.config().snapshot();
+        let status = snapshot.setting(&format!("{DISCOVERY}.initial-status")).and_then(|setting| setting.value);
+        if status.is_some_and(|status| !matches!(&*status.trim().to_uppercase(), "" | "UP")) {
+            tracing::warn!(
+                "ignoring initial-status without a registration, so this replica takes jobs, leaderships and \
+                 partitions; to prevent that, remove {key}"
+            );
+        }
     }
 
     fn instance(&self, listener: &TcpListener) -> Result<InstanceBuilder> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod client;
+mod foreign;
 pub(crate) mod job;
 mod keys;
 mod loader;
@@ -118,7 +119,7 @@ impl LocalSettings {
                 _ => None,
             });
             let file = file.as_deref().unwrap_or("application.yml, which is missing from the working directory");
-            format!("spring.application.name is not set; set it in {file}")
+            format!("spring.application.name is not set; set it in {file} (bootstrap.yml and bootstrap.properties are not read)")
         })?;
         quorate::internal::path::check(&format!("/{name}"))
             .map_err(|error| context("spring.application.name is not valid in a path", error))?;
@@ -151,6 +152,7 @@ impl LocalSettings {
         if !self.ignored.is_empty() {
             tracing::warn!(keys = self.ignored.join(", "), "the starter ignores these Spring settings");
         }
+        foreign::warn(&self.config);
         let snapshot = self.config.snapshot();
         let in_files = snapshot.settings().filter(|setting| matches!(setting.origin, Origin::File { .. }));
         for reason in in_files.filter_map(|setting| value::maven_property(&setting)) {

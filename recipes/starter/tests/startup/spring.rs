@@ -185,6 +185,88 @@ async fn initial_status_in_the_ensemble_replaces_that_of_the_file_for_its_profil
 }
 
 #[quorate_testkit::test(real_time = "starts a child process")]
+async fn missing_name_error_mentions_the_bootstrap_file() {
+    let (ensemble, _client) = ensemble().await;
+    let files = [("application.yml", "spring.application.name: ''"), ("bootstrap.yml", "spring.application.name: a")];
+
+    let orders = Process::with_files(&ensemble.endpoint(1), &files, &[]);
+
+    assert!(orders.logged("spring.application.name is not set").await.contains("bootstrap.yml"));
+}
+
+/// Returns the log of a service that has started with these settings.
+async fn startup_log(file: &str, variables: &[(&str, &str)]) -> String {
+    let (ensemble, _client) = ensemble().await;
+    let mut orders = Process::spawn(&ensemble.endpoint(1), file, variables);
+    assert!(orders.has_started().await);
+    orders.probe("/readyz").await;
+    orders.log()
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
+async fn chroot_that_is_not_the_namespace_logs_a_warning() {
+    const FILE: &str = "spring.cloud.zookeeper.connect-string: a:2181,b:2181/staging";
+    for (file, variable, is_expected) in [
+        (FILE, ("UNUSED", ""), true),
+        (FILE, ("QUORATE_NAMESPACE", "/other"), true),
+        (FILE, ("QUORATE_NAMESPACE", "staging"), false),
+        (FILE, ("SPRING_CLOUD_ZOOKEEPER_CONNECT_STRING", "a:2181/"), false),
+        ("", ("SPRING_CLOUD_ZOOKEEPER_CONNECT_STRING", "a:2181/staging"), true),
+        ("", ("SPRING_CLOUD_ZOOKEEPER_CONNECTSTRING", "a:2181/staging"), true),
+    ] {
+        let log = startup_log(file, &[variable]).await;
+
+        let is_warning = |line: &str| line.contains("quorate.namespace") && line.contains("/staging");
+        assert_eq!(log.lines().any(is_warning), is_expected, "{file} {variable:?}");
+    }
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
+async fn setting_of_another_registry_logs_its_replacement_until_that_is_set() {
+    let file = "eureka: { client: { registerWithEureka: false, enabled: true }, instance.initial-status: STARTING }\n\
+        spring.cloud: { nacos.config.namespace: public, consul.config.prefixes: [staging] }\n";
+    let replacements = "quorate.namespace: staging\n\
+        spring.cloud.zookeeper: { discovery: { register: true, initial-status: UP }, config.root: staging }";
+    let variables = [("SPRING_CLOUD_NACOS_DISCOVERY_NAMESPACE", "staging")];
+
+    let log = startup_log(file, &variables).await;
+    let migrated = startup_log(&format!("{file}{replacements}"), &variables).await;
+
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("another registry")).collect();
+    let expected = [
+        ("nacos.discovery.namespace", "quorate.namespace"),
+        ("consul.config.prefixes", "zookeeper.config.root"),
+        ("register-with-eureka", "zookeeper.discovery.register"),
+        ("eureka.instance.initial-status", "zookeeper.discovery.initial-status"),
+    ];
+    assert_eq!(warnings.len(), expected.len());
+    for (warning, (key, replacement)) in warnings.iter().zip(expected) {
+        assert!(warning.contains(key) && warning.contains(replacement), "{warning}");
+    }
+    assert!(!migrated.contains("another registry"));
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
+async fn initial_status_of_an_unregistered_instance_logs_a_warning() {
+    let (ensemble, _client) = ensemble().await;
+    for (switch, status, is_expected) in [
+        ("spring.cloud.zookeeper.discovery.register: false", "OUT_OF_SERVICE", true),
+        ("spring.cloud.discovery.enabled: false", "invalid", true),
+        ("server.port: -1", "DOWN", true),
+        ("spring.cloud.zookeeper.discovery.register: false", "up", false),
+    ] {
+        let file = format!("{switch}\nspring.cloud.zookeeper.discovery.initial-status: {status}");
+
+        let orders = Process::spawn(&ensemble.endpoint(1), &file, &[]);
+
+        orders.ready().await;
+        let key = switch.split(':').next().unwrap();
+        let is_warning = |line: &str| line.contains("ignoring initial-status") && line.contains(key);
+        assert_eq!(orders.log().lines().any(is_warning), is_expected, "{file}");
+    }
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn weekday_in_the_style_of_quartz_logs_a_warning() {
     let (ensemble, _client) = ensemble().await;
 
