@@ -58,8 +58,8 @@ pub enum ControlError {
     },
     /// No replica started the run in time. The request was withdrawn and never runs.
     #[error(
-        "no replica started job {path} in time, so the request was withdrawn; check that a replica of version 0.4.0 \
-         or later is running, and that no other run is in progress"
+        "no replica started job {path} in time, so the request was withdrawn; check that a replica is running and \
+         ready, and that no other run is in progress"
     )]
     #[non_exhaustive]
     NotStarted {

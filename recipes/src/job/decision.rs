@@ -33,6 +33,14 @@ pub(super) enum Decision {
     Ahead,
 }
 
+/// How a replica got its schedule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// It started with the schedule, so its previous process may have followed the same one.
+    Start,
+    LiveChange,
+}
+
 /// A run that this replica has decided to start.
 pub(super) struct Plan {
     pub(super) record: Record,
@@ -75,8 +83,9 @@ impl Settings {
         .inspect(|record| self.report_last_success(record))
     }
 
-    /// Decides what to do. This replica has already handled all due times up to `known`.
-    pub(super) async fn decide(&self, held: &Hold, known: Timestamp, is_new_schedule: bool) -> Result<Decision> {
+    /// Decides what to do. This replica has already handled all due times up to `known`. `new_schedule` is set if the
+    /// record may lack this replica's schedule.
+    pub(super) async fn decide(&self, held: &Hold, known: Timestamp, new_schedule: Option<Origin>) -> Result<Decision> {
         let path = self.queue.path();
         let mut record = self.read().await?;
         if let Some(run) = record.unfinished_run() {
@@ -94,8 +103,10 @@ impl Settings {
                 "job run was lost and {retry}: its replica crashed or lost the lock; check for incomplete work"
             );
         }
-        if is_new_schedule && record.has_other_schedule(&self.schedule) {
-            self.adopt_schedule(held, &mut record).await?;
+        if let Some(origin) = new_schedule
+            && record.has_other_schedule(&self.schedule)
+        {
+            self.adopt_schedule(held, &mut record, origin).await?;
         }
         let request = retry_through_outages(self.queue.client(), || markers::pending_request(&self.queue)).await?;
         if request.is_some() {
@@ -146,14 +157,30 @@ impl Settings {
                     path, %due,
                     "skipping a missed job run: no replica could start it within a minute; use Missed::RunOnce to catch up"
                 );
+                self.record_missed(&mut record, due).await;
                 self.skip(held, record, due).await?;
                 self.count_missed(missed_after, |time| time <= due);
                 Ok(Decision::Taken(due))
             }
             Some(due) => {
                 self.report_missed(missed_after, due);
+                let until = (now - LATE).min(due - SignedDuration::from_millis(1));
+                if let Some(missed) = self.schedule.latest(missed_after, until) {
+                    self.record_missed(&mut record, missed).await;
+                }
                 Ok(Decision::Run(Box::new(Plan { record, due, now: ensemble_time, request: None })))
             }
+        }
+    }
+
+    /// Adds a missed due time to `record`, unless a Java replica has held ShedLock's lock since then.
+    async fn record_missed(&self, record: &mut Record, due: Timestamp) {
+        if let Some(shedlock) = &self.shedlock
+            && let Ok(None) = shedlock.acquire(self.queue.client(), &mut record.clone(), due, self.now()).await
+        {
+            record.missed_ms = None;
+        } else {
+            record.set_missed(due);
         }
     }
 
@@ -194,11 +221,24 @@ impl Settings {
 
     /// Switches the record to this replica's schedule. The past due times of a new schedule were not missed, so they
     /// are marked as taken, unless the previous schedule also has an outstanding run.
-    async fn adopt_schedule(&self, held: &Hold, record: &mut Record) -> Result<()> {
+    ///
+    /// The record does not show whether a job was off on all replicas, or only on some while the others restarted. So a
+    /// replica that starts treats a suspended schedule as the previous one, unless that has missed two due times.
+    async fn adopt_schedule(&self, held: &Hold, record: &mut Record, origin: Origin) -> Result<()> {
         let taken = record.taken();
         let now = self.ensemble_time(held, record).await?.min(self.now());
         let previous = record.schedule.replace(self.schedule.spec().clone());
-        let outstanding = previous.as_ref().and_then(Schedule::from_spec).and_then(|old| old.latest(taken, now));
+        let suspended = record.suspended.take();
+        let has_missed_two = |old: &Schedule| old.next(taken).and_then(|first| old.latest(first, now - LATE)).is_some();
+        let resumed = suspended
+            .as_ref()
+            .and_then(Schedule::from_spec)
+            .filter(|old| origin == Origin::Start && !has_missed_two(old));
+        let old = resumed.or_else(|| previous.as_ref().and_then(Schedule::from_spec));
+        let outstanding = old.and_then(|old| old.latest(taken, now));
+        if self.schedule.is_disabled() {
+            record.suspended = suspended.or_else(|| previous.clone());
+        }
         if let Some(due) = self.schedule.latest(taken, now).filter(|_| outstanding.is_none()) {
             record.take_up_to(due, &self.schedule);
         }
@@ -266,8 +306,10 @@ impl Settings {
         }
     }
 
-    async fn skip_locked(&self, held: &Hold, record: Record, due: Timestamp) -> Result<Start> {
+    async fn skip_locked(&self, held: &Hold, mut record: Record, due: Timestamp) -> Result<Start> {
         tracing::debug!(path = self.queue.path(), %due, "skipping a job run: ShedLock was held at its due time");
+        // Java records no result, so its run counts as the next success.
+        record.missed_ms = None;
         self.skip(held, record, due).await.map(|()| Start::Skipped)
     }
 

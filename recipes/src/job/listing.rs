@@ -9,13 +9,13 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::try_join, stream};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use quorate::{Client, Node};
 
 use super::{
     history,
     markers::Pause,
-    record::{Record, RunRecord, is_ahead, system_time, timestamp},
+    record::{Record, RunRecord, from_unix_ms, is_ahead, system_time, timestamp},
     schedule::{Schedule, Spec},
 };
 use crate::{
@@ -41,6 +41,10 @@ pub struct JobInfo {
     pub runs: Vec<RunRecord>,
     /// When the job was [paused](super::JobControl::pause), if it is paused.
     pub paused_since: Option<SystemTime>,
+    /// The last due time that was over a minute old before a replica could start it, and that never ran. It is recorded
+    /// when a replica returns.
+    pub last_missed: Option<SystemTime>,
+    last_success: Option<SystemTime>,
     spec: Option<Spec>,
     schedule: Option<Schedule>,
     taken: Timestamp,
@@ -85,16 +89,31 @@ impl JobInfo {
         let paused_since = pause.since.map(system_time);
         let taken = record.taken().max(pause.resumed.unwrap_or_default());
         let schedule = record.schedule.as_ref().and_then(Schedule::from_spec).filter(|_| paused_since.is_none());
-        Ok(Self { path: path.to_owned(), runs, paused_since, spec: record.schedule, schedule, taken })
+        // A time that is out of range could not be formatted.
+        let last_missed = record.missed_ms.and_then(from_unix_ms).filter(|due| Timestamp::try_from(*due).is_ok());
+        let last_success = record.succeeded_ms.and_then(from_unix_ms);
+        Ok(Self {
+            path: path.to_owned(),
+            runs,
+            paused_since,
+            last_missed,
+            last_success,
+            spec: record.schedule,
+            schedule,
+            taken,
+        })
     }
 
     /// Returns the schedule as text, such as `0 3 * * * (Europe/Berlin)` or `every 5m`. Returns `None` if only replicas
     /// of version 0.2.0 have run the job, because they do not store it.
     pub fn schedule(&self) -> Option<String> {
-        Some(match self.spec.as_ref()? {
-            Spec::Cron { cron, zone } => format!("{cron} ({zone})"),
-            Spec::Every { every_ms } => format!("every {:#}", SignedDuration::from_millis(*every_ms)),
-        })
+        self.spec.as_ref().map(Spec::to_string)
+    }
+
+    /// Returns the last missed due time, unless a run has succeeded since.
+    #[doc(hidden)]
+    pub fn missed_since_success(&self) -> Option<SystemTime> {
+        self.last_missed.filter(|due| Some(*due) > self.last_success)
     }
 
     /// Returns the reason if the schedule may not mean what its author intended.

@@ -62,6 +62,7 @@
 //! | The replica loses its session | The future is dropped at its current await point. | `lost` |
 //! | A run lasts past the next due time | That due time is skipped. The replica logs `job run is overdue`. | none |
 //! | A run blocks its thread past `run_within` | The lock is held until the code yields or the process exits. | `running` until then |
+//! | No replica is running and ready | The `missed` option applies. A skipped due time becomes [`JobInfo::last_missed`]. | none |
 //! | The ensemble has no quorum | No run starts. When quorum returns, the `missed` option applies. | none |
 //! | A replica's clock is wrong | The replica runs a due time only when its own clock and the ensemble leader's have both reached it. | none |
 //! | Both clocks were ahead and are corrected | No run starts until the last due time has passed, or you [reset the job](JobControl::reset). | none |

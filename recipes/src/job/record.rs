@@ -84,9 +84,16 @@ pub(super) struct Record {
     /// When the last successful run finished, by the clock of the ensemble. It may have left `runs`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) succeeded_ms: Option<u64>,
+    /// The last due time that no replica started in time. Version 0.8.0 drops it, usually when it starts a later run.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    pub(super) missed_ms: Option<u64>,
     /// The schedule that `due` refers to.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) schedule: Option<Spec>,
+    /// The schedule that `-` has replaced, which other replicas may still follow. It does not stay in `schedule`, because
+    /// a job that is off on all replicas would then be reported as overdue, also by released versions.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    pub(super) suspended: Option<Spec>,
     /// The value that the last run wrote to ShedLock's node. Any other value there comes from Java.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) shedlock: Option<String>,
@@ -189,6 +196,7 @@ impl Record {
     pub(super) fn take_up_to(&mut self, due: Timestamp, schedule: &Schedule) {
         self.set_taken(due);
         self.schedule = Some(schedule.spec().clone());
+        self.suspended = None;
     }
 
     pub(super) fn set_taken(&mut self, due: Timestamp) {
@@ -203,6 +211,13 @@ impl Record {
 
     pub(super) fn set_begun(&mut self, due: Timestamp) {
         self.begun = Some(due.to_string());
+    }
+
+    /// Records a due time as missed, unless it is only open because the runs of an `until_done` job have failed.
+    pub(super) fn set_missed(&mut self, due: Timestamp) {
+        if self.begun.as_ref().and_then(|begun| begun.parse().ok()) < Some(due) {
+            self.missed_ms = due.as_millisecond().try_into().ok();
+        }
     }
 
     /// Whether the record was written for a different schedule.
@@ -241,6 +256,10 @@ impl Record {
         self.ok = Some(outcome == Outcome::Succeeded);
         if outcome == Outcome::Succeeded {
             self.succeeded_ms = now.as_millisecond().try_into().ok();
+            // A time from a clock that was ahead would be reported until it has passed.
+            if self.missed_ms > self.succeeded_ms {
+                self.missed_ms = None;
+            }
         }
         let Some(run) = self.runs.first_mut() else { return };
         run.stopped = outcome == Outcome::Stopped;
@@ -277,7 +296,7 @@ impl StoredRun {
             due: system_time(self.due.parse().ok()?),
             replica: self.by.clone(),
             token: FencingToken(self.token),
-            started: self.started_ms.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))),
+            started: self.started_ms.and_then(from_unix_ms),
             duration: self.duration_ms.map(Duration::from_millis),
             outcome: if self.stopped { Outcome::Stopped } else { self.outcome },
             error: self.error.clone(),
@@ -294,6 +313,10 @@ pub(super) fn is_ahead(stored: Timestamp, now: Timestamp) -> bool {
 /// Times before the Unix epoch become the epoch.
 pub(super) fn system_time(at: Timestamp) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::try_from(at.as_duration()).unwrap_or_default()
+}
+
+pub(super) fn from_unix_ms(ms: u64) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))
 }
 
 /// Times outside the supported range become the Unix epoch.

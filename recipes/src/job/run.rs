@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Job, Settings,
-    decision::{Decision, Plan, Start},
+    decision::{Decision, Origin, Plan, Start},
     history, listing, markers,
     record::{Finished, Outcome, Record, is_ahead, system_time},
     schedule::Spec,
@@ -133,6 +133,8 @@ impl Job {
         let settings = self.current();
         let client = self.settings.queue.client();
         client.metrics().declare_counter("quorate.job.skipped", &[("name", &settings.name)]);
+        let next_run = settings.schedule.next(settings.now()).map(tracing::field::display);
+        tracing::info!(path = self.path(), schedule = %settings.schedule.spec(), next_run, "job is scheduled");
         let was_permitted = self.was_permitted.load(Ordering::Relaxed);
         let Some(record) = shutdown.run_until_cancelled(settings.first_record(supervisor, was_permitted)).await else {
             return Ok(());
@@ -151,6 +153,7 @@ impl Job {
                 record.has_other_schedule(&settings.schedule),
             ),
             settings,
+            origin: Origin::Start,
         };
         while shutdown.run_until_cancelled(self.until_ready()).await.is_some() {
             let decided = tokio::select! {
@@ -207,6 +210,7 @@ struct Replica<'a> {
     requests: WatchStream<ChildrenEvent>,
     /// A snapshot of the live settings.
     settings: Arc<Settings>,
+    origin: Origin,
     state: State,
 }
 
@@ -218,7 +222,8 @@ impl Replica<'_> {
         if self.reload() {
             self.state.schedule_changed();
         }
-        let decision = self.settings.decide(&held, self.state.known(), self.state.is_new_schedule()).await?;
+        let new_schedule = self.state.is_new_schedule().then_some(self.origin);
+        let decision = self.settings.decide(&held, self.state.known(), new_schedule).await?;
         if let (Decision::Run(_), Some(live)) = (&decision, &self.job.live) {
             // Another replica may already follow a change that has not reached this one.
             self.settings.queue.client().within(REFRESH_MAX, live.config.refresh()).await;
@@ -259,7 +264,11 @@ impl Replica<'_> {
     /// Updates the snapshot of the settings, and returns whether its schedule has changed.
     fn reload(&mut self) -> bool {
         let previous = std::mem::replace(&mut self.settings, self.job.current());
-        previous.schedule.spec() != self.settings.schedule.spec()
+        let has_changed = previous.schedule.spec() != self.settings.schedule.spec();
+        if has_changed {
+            self.origin = Origin::LiveChange;
+        }
+        has_changed
     }
 
     /// Carries out a decision, and gives up the lock. Returns a delay if the run could not start.

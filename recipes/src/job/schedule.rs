@@ -1,6 +1,6 @@
 //! Computes the due times of a job. They depend only on the calendar, so all replicas agree on them.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use croner::{
     Cron,
@@ -86,6 +86,10 @@ impl Schedule {
         &self.spec
     }
 
+    pub(super) fn is_disabled(&self) -> bool {
+        matches!(self.rule, Rule::Disabled)
+    }
+
     pub(super) fn log_warning(&self, path: &str) {
         if let Some(reason) = self.spec.warning() {
             tracing::warn!(path, reason, "schedule may run one day later than intended");
@@ -142,6 +146,15 @@ impl Spec {
             "the day of the week {weekdays} means {here}, but {quartz} in Quartz; write {here} to keep the schedule, or \
              {quartz} for that of Quartz"
         ))
+    }
+}
+
+impl fmt::Display for Spec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cron { cron, zone } => write!(f, "{cron} ({zone})"),
+            Self::Every { every_ms } => write!(f, "every {:#}", SignedDuration::from_millis(*every_ms)),
+        }
     }
 }
 

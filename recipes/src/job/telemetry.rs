@@ -71,7 +71,7 @@ impl Settings {
         if skipped > 0 {
             tracing::warn!(
                 name, path = self.queue.path(), %due, skipped,
-                "job missed due times; check whether a replica crashed with its lock, or none could reach the ensemble"
+                "job missed due times; check whether a replica crashed with its lock, or none was ready and connected"
             );
         }
     }

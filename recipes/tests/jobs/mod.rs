@@ -1,6 +1,7 @@
 //! Each due time of a job runs once across all replicas, despite clock differences and crashes.
 
 mod control;
+mod missed;
 mod supervision;
 
 use std::{

@@ -3,10 +3,12 @@
 //! A job has a problem in these states:
 //!
 //! - `failing`: its last finished run failed, or was stopped, cancelled or lost.
-//! - `overdue`: no replica has taken a due time for two minutes, or a clock that was ahead has stopped the job.
+//! - `overdue`: no replica has taken a due time for two minutes, a due time was missed since the last success, or a
+//!   clock that was ahead has stopped the job.
 //! - `stuck`: a run has taken longer than `stuck_after`, and ten times as long as every recorded successful run.
 //!
-//! A paused job is never `failing` or `overdue`, but has a problem if a replica ignores the pause.
+//! A paused job is never `failing` or `overdue`, but has a problem if a replica ignores the pause. A missed due
+//! time is also a problem of a job that is `running`, or `idle` because its schedule is `-`.
 
 use std::time::{Duration, SystemTime};
 
@@ -51,6 +53,9 @@ pub struct Job {
     pub paused_since_ms: Option<i64>,
     /// The next due time.
     pub next_run_ms: Option<i64>,
+    /// The last due time that was missed, even if a run has succeeded since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_missed_ms: Option<i64>,
     /// The last ten runs, newest first.
     pub runs: Vec<Run>,
 }
@@ -105,8 +110,13 @@ impl Job {
             _ if info.paused_since.is_some() => {
                 running.and_then(|run| stuck(info, run, now, stuck_after)).or_else(|| ignored_pause(info))
             }
-            Some(run) => stuck(info, run, now, stuck_after).or_else(|| failing(info)),
-            None => blocked(info, now).or_else(|| failing(info)).or_else(|| overdue(info, now)),
+            Some(run) => {
+                stuck(info, run, now, stuck_after).or_else(|| failing(info)).or_else(|| missed(info, "running"))
+            }
+            None => blocked(info, now)
+                .or_else(|| failing(info))
+                .or_else(|| overdue(info, now))
+                .or_else(|| missed(info, if info.first_pending().is_some() { "overdue" } else { "idle" })),
         };
         let (state, problem) = judged.unzip();
         let state = state.or(info.paused_since.map(|_| "paused"));
@@ -118,6 +128,7 @@ impl Job {
             problem,
             paused_since_ms: info.paused_since.map(unix_ms),
             next_run_ms: info.next_due(now).map(unix_ms),
+            last_missed_ms: info.last_missed.map(unix_ms),
             runs: info.runs.iter().map(Run::from).collect(),
         }
     }
@@ -186,10 +197,19 @@ fn overdue(info: &JobInfo, now: SystemTime) -> Judgment {
     let due = info.first_pending().filter(|due| now.duration_since(*due).is_ok_and(|late| late > OVERDUE_AFTER))?;
     let what = format!("job {} is overdue: no replica has started it", info.path);
     let next = format!(
-        "start a replica that runs the job; if the job is retired, run `quorate rm {}`",
+        "check that a replica is running and ready; if the job is retired, run `quorate rm -r {}`, which also deletes \
+         any job below that path",
         shell_word(&info.path)
     );
     Some(("overdue", Problem::warning(Area::Jobs, &info.path, what, next).since(unix_ms(due))))
+}
+
+/// A due time was skipped, and no run has succeeded since.
+fn missed(info: &JobInfo, state: &'static str) -> Judgment {
+    let due = info.missed_since_success()?;
+    let what = format!("job {} missed its run at {}", info.path, humantime::format_rfc3339_seconds(due));
+    let next = format!("check why no replica was ready; to catch up, run `quorate job run {}`", shell_word(&info.path));
+    Some((state, Problem::warning(Area::Jobs, &info.path, what, next).since(unix_ms(due))))
 }
 
 /// The job skips its due times up to a time in the future.

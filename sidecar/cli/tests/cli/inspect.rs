@@ -220,6 +220,33 @@ async fn a_paused_job_is_a_problem_only_if_an_old_replica_runs_it() {
     assert_eq!(setup.json("job show a")["problem"]["what"], "job /jobs/a is paused, but old[1] has run it");
 }
 
+#[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]
+async fn a_missed_due_time_is_a_warning_until_the_next_success_unless_the_job_is_paused() {
+    let setup = Setup::start().await;
+    let client = setup.client("jobs").await;
+    let schedule = json!({"cron": "0 0 0 1 1 * 2099", "zone": "UTC"});
+    let mut record = json!({"v": 1, "schedule": schedule, "succeeded_ms": 1_000, "missed_ms": 2_000});
+    client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
+    assert!(setup.text("check").contains("job /jobs/a missed its run at 1970-01-01T00:00:02Z"));
+    assert_eq!(setup.json("job show a")["state"], "overdue");
+
+    // One replica that is switched off must not hide what the others have missed.
+    record["schedule"]["cron"] = json!("-");
+    client.set("/jobs/a", record.to_string()).await.unwrap();
+    let job = setup.json("job show a");
+    assert_eq!((&job["state"], &job["problem"]["since_ms"]), (&json!("idle"), &json!(2_000)));
+
+    setup.text("job pause a");
+    assert!(setup.json("job show a")["problem"].is_null());
+    setup.text("job resume a");
+
+    record["succeeded_ms"] = json!(3_000);
+    client.set("/jobs/a", record.to_string()).await.unwrap();
+    let job = setup.json("job show a");
+    assert_eq!((&job["problem"], &job["last_missed_ms"]), (&Value::Null, &json!(2_000)));
+    assert!(setup.text("job show a").contains("Last missed:  1970-01-01T00:00:02Z"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_whose_last_due_time_is_in_the_future_is_a_problem_until_it_is_reset() {
     let setup = Setup::start().await;

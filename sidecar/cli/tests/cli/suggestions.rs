@@ -48,6 +48,8 @@ async fn suggestions_of_check_remove_its_warnings() {
         let record = json!({"v": 1, "due": due, "schedule": {"every_ms": 1000}});
         client.set(job, record.to_string()).or_create().await.unwrap();
     }
+    // Any job that has been run on request has this child.
+    client.create("/jobs/retired/_requests").await.unwrap();
     let mutex = Mutex::new(&client, "/locks/stuck").unwrap();
     let _holder = mutex.lock().await.unwrap();
     let waiter = tokio::spawn(async move { mutex.lock().await.map(drop) });

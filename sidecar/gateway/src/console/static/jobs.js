@@ -129,6 +129,7 @@ function jobDetails(path, job) {
       State: jobState(job),
       Schedule: schedule(job),
       'Next run': nextRun(job),
+      'Last missed': job.last_missed_ms ? ago(job.last_missed_ms) : null,
       Lock: link('locks', path),
       Node: link('nodes', path),
     }),

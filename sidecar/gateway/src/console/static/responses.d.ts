@@ -148,6 +148,7 @@ export type InstancePage = {
 };
 
 export type Job = {
+  last_missed_ms?: number | null;
   next_run_ms: number | null;
   path: string;
   paused_since_ms: number | null;

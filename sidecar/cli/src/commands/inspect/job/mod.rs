@@ -113,12 +113,14 @@ impl Show {
         }
         let next_run = job.next_run_ms.map(|due| format!("{} ({})", moment(due), from_now(due)));
         let paused = job.paused_since_ms.map(|since| format!("none (paused since {})", moment(since)));
-        print_fields(&[
+        let mut fields = vec![
             ("Path", job.path),
             ("Schedule", or_dash(job.schedule)),
             ("State", job.state.into()),
             ("Next run", or_dash(paused.or(next_run))),
-        ])?;
+        ];
+        fields.extend(job.last_missed_ms.map(|due| ("Last missed", moment(due))));
+        print_fields(&fields)?;
         let row = |run: &Run| {
             [
                 moment(run.due_ms) + if run.requested { " (requested)" } else { "" },
