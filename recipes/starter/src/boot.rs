@@ -63,9 +63,9 @@ impl Boot {
     pub(crate) fn new(client: &Client, settings: Settings, metrics: Metrics) -> Self {
         Self {
             client: client.clone(),
+            names: Arc::new(Mutex::new(Names::new(&settings.local.name))),
             settings: Arc::new(settings),
             metrics,
-            names: Arc::default(),
             client_tls: Arc::default(),
             forwards: Arc::default(),
         }

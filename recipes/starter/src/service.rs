@@ -382,12 +382,15 @@ impl<S: Clone + Send + Sync + 'static> Service<S> {
 
     pub(crate) fn finish(self) -> Result<(Router, Parts)> {
         let boot = &self.parts.boot;
-        let unused = settings::check::reject_mistakes(&boot.settings.local.config, Some(&boot.names()));
-        match (self.error, unused) {
-            (None, Ok(())) => Ok((self.router.with_state(self.state), self.parts)),
-            (Some(error), Ok(())) | (None, Err(error)) => Err(error),
+        let local = &boot.settings.local.config;
+        let Some(error) = self.error else {
+            settings::check::report_undeclared(local, &boot.names())?;
+            return Ok((self.router.with_state(self.state), self.parts));
+        };
+        match settings::check::reject_mistakes(local, Some(&boot.names())) {
+            Ok(()) => Err(error),
             // Either can cause the other. For example, a misspelled name leaves a job without its schedule.
-            (Some(error), Err(unused)) => Err(format!("{unused}\n{}", describe(error)).into()),
+            Err(unused) => Err(format!("{unused}\n{}", describe(error)).into()),
         }
     }
 }

@@ -131,6 +131,43 @@ async fn variables_and_profiles_override_the_file() {
 }
 
 #[quorate_testkit::test(real_time = "starts a child process")]
+async fn settings_of_another_version_only_warn() {
+    let (ensemble, _client) = ensemble().await;
+    let file = "quorate.jobs.cleanup.cron: '@daily'\nquorate.calls.billing.timeout: 1s";
+    let mut orders = Process::spawn(&ensemble.endpoint(1), file, &[("QUORATE_LOCKS_REFUNDS_WAIT", "1s")]);
+
+    assert!(orders.has_started().await);
+
+    let job = orders.logged("unused setting quorate.jobs.cleanup.cron").await;
+    assert!(job.contains("WARN") && job.contains("`path`") && job.contains("/jobs/orders/cleanup"), "{job}");
+    for key in ["quorate.calls.billing.timeout", "quorate.locks.refunds.wait"] {
+        assert!(!orders.logged(&format!("unused setting {key}")).await.contains("`path`"));
+    }
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
+async fn path_of_an_undeclared_name_fails_the_start() {
+    let (ensemble, _client) = ensemble().await;
+    for (file, variables) in [("quorate.jobs.cleanup.path: /a", &[][..]), ("", &[("QUORATE_LOCKS_REFUNDS_PATH", "/a")])]
+    {
+        let mut orders = Process::spawn(&ensemble.endpoint(1), file, variables);
+
+        assert!(!orders.has_started().await && orders.log().contains("does not declare this name"), "{file}");
+    }
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
+async fn schedule_of_a_job_is_logged_at_the_start() {
+    let (ensemble, _client) = ensemble().await;
+    let file = "quorate.jobs.nightly-report: { cron: '0 0 3 1 1 * 2099', zone: GMT+1 }";
+    let orders = Process::spawn(&ensemble.endpoint(1), file, &[]);
+
+    let line = orders.logged("job is scheduled").await;
+
+    assert!(line.contains("0 0 3 1 1 * 2099 (GMT+1)") && line.contains("2099-01-01T02:00:00Z"), "{line}");
+}
+
+#[quorate_testkit::test(real_time = "starts a child process")]
 async fn mistakes_in_the_ensemble_only_warn() {
     let (ensemble, client) = ensemble().await;
     store(&client, "quorate.drian", "1s").await;

@@ -1,7 +1,7 @@
 //! Finds settings that have no effect.
 //!
 //! A mistake in a local source fails the start. One in the ensemble is only logged, because other versions and other
-//! services read the same nodes.
+//! services read the same nodes. So is a setting for an undeclared name, because two versions can also share a file.
 
 use std::{collections::BTreeMap, convert::Infallible, future::pending};
 
@@ -17,18 +17,26 @@ use super::{
 };
 use crate::Result;
 
-/// The names that the wiring has declared, by group and relaxed spelling.
-#[derive(Clone, Default)]
-pub(crate) struct Names(BTreeMap<(&'static str, String), String>);
+/// The names that the wiring has declared.
+#[derive(Clone)]
+pub(crate) struct Names {
+    application: String,
+    /// By group and relaxed spelling.
+    declared: BTreeMap<(&'static str, String), String>,
+}
 
 impl Names {
+    pub(crate) fn new(application: &str) -> Self {
+        Self { application: application.to_owned(), declared: BTreeMap::new() }
+    }
+
     /// Returns whether the name is new in its group.
     pub(crate) fn insert(&mut self, group: &'static str, name: &str) -> bool {
-        self.0.insert((group, keys::relaxed(name)), name.to_owned()).is_none()
+        self.declared.insert((group, keys::relaxed(name)), name.to_owned()).is_none()
     }
 
     fn nearest(&self, group: &str, name: &str) -> Option<&String> {
-        let names = self.0.iter().filter(|(owner, _)| owner.0 == group);
+        let names = self.declared.iter().filter(|(owner, _)| owner.0 == group);
         names.min_by_key(|(owner, _)| strsim::damerau_levenshtein(&owner.1, name)).map(|(_, name)| name)
     }
 }
@@ -45,6 +53,19 @@ pub(crate) fn reject_mistakes(local: &Config, names: Option<&Names>) -> Result<(
     let mistakes: Vec<_> =
         settings.filter(|setting| !is_off(setting.key)).filter_map(|setting| mistake(&setting, names)).collect();
     if mistakes.is_empty() { Ok(()) } else { Err(mistakes.join("\n").into()) }
+}
+
+/// Logs the local settings for undeclared names. Fails on a `path`, because a misspelled name would leave its recipe at
+/// the default path, where it does not exclude the replicas that use the intended one.
+pub(crate) fn report_undeclared(local: &Config, names: &Names) -> Result<()> {
+    for setting in local.snapshot().settings().filter(|setting| !is_tolerated(setting)) {
+        let Some(reason) = undeclared(&setting, names) else { continue };
+        if keys::relaxed(setting.key).ends_with(".path") {
+            return Err(reason.into());
+        }
+        tracing::warn!(reason, "ignoring a setting");
+    }
+    Ok(())
 }
 
 /// Fails if the settings give only the address for ZooKeeper clients, because the default endpoint may be another ensemble.
@@ -92,7 +113,7 @@ pub(crate) fn why_not_live(key: &str, names: &Names) -> Option<String> {
     let Some(known) = keys::find(key) else {
         return is_ours(key).then(|| format!("the key is unknown; did you mean {}?", keys::nearest(key)));
     };
-    if known.owner.is_some_and(|owner| !names.0.contains_key(&owner)) {
+    if known.owner.is_some_and(|owner| !names.declared.contains_key(&owner)) {
         return Some("the service does not declare this name".into());
     }
     (known.scope != Scope::Live).then(|| "it is read only at startup; use `TestServiceBuilder::set`".into())
@@ -123,24 +144,40 @@ fn warn(setting: &Setting<'_>, names: &Names) {
 fn mistake(setting: &Setting<'_>, names: Option<&Names>) -> Option<String> {
     let key = without_value(setting.key);
     let origin = setting.origin;
-    let Some(known) = keys::find(setting.key) else {
+    if keys::find(setting.key).is_none() {
         if let Some(advice) = keys::unsupported(key, setting.value) {
             return Some(format!("unsupported setting {key} (from {origin}); remove it, and {advice}"));
         }
         let is_empty_section = setting.raw == Some("") && keys::is_section(key);
         return (is_ours(key) && !is_empty_section)
             .then(|| format!("unknown setting {key} (from {origin}); did you mean {}?", keys::nearest(key)));
-    };
+    }
     // This also finds the elements of lists and maps.
     if let Some(mistake) = maven_property(setting).filter(|_| matches!(origin, Origin::File { .. })) {
         return Some(mistake);
     }
-    let names = names.filter(|_| setting.value != Some(""))?;
-    let (group, name) = known.owner.filter(|owner| !names.0.contains_key(owner))?;
-    let advice = match names.nearest(group, &name) {
+    undeclared(setting, names?)
+}
+
+fn undeclared(setting: &Setting<'_>, names: &Names) -> Option<String> {
+    let key = without_value(setting.key);
+    let origin = setting.origin;
+    let known = keys::find(setting.key).filter(|_| setting.value != Some(""))?;
+    let (group, name) = known.owner.filter(|owner| !names.declared.contains_key(owner))?;
+    let nearest = names.nearest(group, &name);
+    let mut advice = match nearest {
         Some(nearest) => format!("did you mean quorate.{group}.{nearest}.{}?", key.rsplit('.').next()?),
         None => "declare it, or remove the setting".to_owned(),
     };
+    // A new name need not resemble the old one, so any declared job may be the renamed one.
+    if group == "jobs" && nearest.is_some() {
+        advice += &format!(
+            " If a job had this name before, both versions run it unless you set its `path` to the old one, such as \
+             /jobs/{}/{} (see `quorate job list`), in a file that only the new version reads",
+            names.application,
+            key.split('.').nth(2)?,
+        );
+    }
     Some(format!("unused setting {key} (from {origin}): the service does not declare this name; {advice}"))
 }
 
