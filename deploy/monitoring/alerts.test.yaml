@@ -564,7 +564,8 @@ tests:
             exp_annotations:
               summary: >-
                 The jobs of applications that use q have a problem, or could not all be checked. Run
-                `quorate check` for the details and the next step.
+                `quorate check` for the details and the next step. Usually, a job has missed a run because no replica
+                was ready, or its last run has failed.
       - { alertname: QuorateApplicationProblem, eval_time: 2h30m, exp_alerts: *ApplicationProblem }
 
   - name: a stuck lock that outlasts a leader change and is released, one incomplete check, and a problem in another area

@@ -240,3 +240,5 @@ groups:
           summary: >-
             The {{ $labels.area }} of applications that use {{ $labels.job }} have a problem, or could not all be
             checked. Run `quorate check` for the details and the next step.
+            {{- if eq $labels.area "jobs" }} Usually, a job has missed a run because no replica was ready, or its last
+            run has failed.{{ end }}
