@@ -133,8 +133,8 @@ impl<S: Strategy + ?Sized> Balancer<S> {
 
     /// Picks an instance other than `failed` and those that were tried before it.
     pub(crate) fn pick_next(&self, route: Route<'_>, failed: Option<&Pick>) -> Result<Pick, NoInstances> {
-        let tried: Vec<_> =
-            failed.iter().flat_map(|failed| failed.tried.iter().chain([&failed.endpoint])).cloned().collect();
+        let tried =
+            failed.map_or_else(Vec::new, |failed| failed.tried.iter().chain([&failed.endpoint]).cloned().collect());
         let listing = self.view.listing();
         let pool = listing.pool();
         let is_tried = |endpoint: &Arc<Endpoint>| tried.iter().any(|tried| Arc::ptr_eq(&tried.stats, &endpoint.stats));

@@ -190,7 +190,11 @@ impl Strategy for LeastBusy {
         let zone = self.zone.as_deref().and_then(|zone| pool.healthy_zone(zone));
         let weights = zone.unwrap_or_else(|| pool.weights());
         let draw = |fraction| Load::of(pool, weights.at(fraction));
-        let mut best = draw(self.part(turn)).or_lower(draw(fastrand::f64()), 0);
+        let mut best = draw(self.part(turn));
+        // No instance is less busy than an idle one.
+        if best.calls > 0 {
+            best = best.or_lower(draw(fastrand::f64()), 0);
+        }
         for _ in 0..REDRAWS_MAX {
             if !best.has_failures {
                 break;

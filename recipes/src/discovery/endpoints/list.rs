@@ -1,12 +1,12 @@
 //! A sorted list of endpoints whose versions share memory.
 //!
 //! The list consists of chunks. A change copies one chunk and the array of chunks, and a comparison skips the chunks that
-//! two versions share. Unlike a search tree, it finds an endpoint by its index or by its weight with two binary searches
-//! in flat arrays, which every pick does.
+//! two versions share. Unlike a search tree, it finds an endpoint by its index with a lookup table, and by its weight with two
+//! binary searches in flat arrays, which every pick does.
 
 use std::{
     cmp::Ordering,
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
 };
 
@@ -17,12 +17,16 @@ use super::{
 
 /// A larger chunk is split. Neighbors that together fill no more than half of it are merged.
 const CHUNK_LEN_MAX: usize = 128;
+/// The number of indexes that share an entry of the lookup table.
+const STRIDE: usize = CHUNK_LEN_MAX / 2;
 
 /// Endpoints, sorted by the names of their nodes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EndpointList {
     /// Each chunk with the index of its first endpoint. No chunk is empty.
     chunks: Vec<(usize, Arc<Chunk>)>,
+    /// The chunk of each index that is a multiple of [`STRIDE`]. Built by the first lookup after a change.
+    lookup: OnceLock<Vec<usize>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,8 +55,17 @@ impl EndpointList {
 
     /// Panics if `index` is out of bounds.
     pub(crate) fn at(&self, index: usize) -> &Arc<Endpoint> {
-        let (start, chunk) = &self.chunks[self.chunks.partition_point(|(start, _)| *start <= index) - 1];
-        &chunk.endpoints[index - start]
+        let first = self.lookup.get_or_init(|| self.lookup_table())[index / STRIDE];
+        let found = self.chunks[first..].iter().find_map(|(start, chunk)| chunk.endpoints.get(index - start));
+        found.expect("the index is less than the length")
+    }
+
+    fn lookup_table(&self) -> Vec<usize> {
+        let mut table = Vec::new();
+        for (position, (start, chunk)) in self.chunks.iter().enumerate() {
+            table.resize((start + chunk.endpoints.len()).div_ceil(STRIDE), position);
+        }
+        table
     }
 
     pub(crate) fn get(&self, node: &str) -> Option<&Arc<Endpoint>> {
@@ -63,7 +76,8 @@ impl EndpointList {
     /// Adds an endpoint, or replaces the one with the same node.
     pub(crate) fn insert(&mut self, endpoint: Arc<Endpoint>) {
         let Some((chunk, offset)) = self.search(endpoint.node()) else {
-            return self.chunks.push((0, Chunk::of(vec![endpoint])));
+            self.chunks.push((0, Chunk::of(vec![endpoint])));
+            return self.renumber();
         };
         let endpoints = self.edit(chunk);
         match offset {
@@ -127,8 +141,8 @@ impl EndpointList {
     }
 
     /// The weights of each zone, by its name in lower case.
-    pub(crate) fn zones(&self) -> HashMap<&str, ListWeights> {
-        let mut zones: HashMap<&str, ListWeights> = HashMap::new();
+    pub(crate) fn zones(&self) -> BTreeMap<&str, ListWeights> {
+        let mut zones: BTreeMap<&str, ListWeights> = BTreeMap::new();
         for (start, chunk) in &self.chunks {
             chunk.zones().iter().for_each(|(zone, weights)| zones.entry(zone).or_default().push(*start, weights));
         }
@@ -153,6 +167,7 @@ impl EndpointList {
     }
 
     fn renumber(&mut self) {
+        self.lookup.take();
         let mut next = 0;
         for (start, chunk) in &mut self.chunks {
             *start = next;

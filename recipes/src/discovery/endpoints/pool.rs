@@ -4,7 +4,7 @@
 //! instance is ejected or restored. That visits only the instances that have failed.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
 };
 
@@ -66,7 +66,7 @@ pub(crate) struct Pool {
     pub(crate) unresponsive: Vec<Arc<super::Endpoint>>,
     instances: OnceLock<Arc<[Arc<Instance>]>>,
     weights: OnceLock<ListWeights>,
-    zones: OnceLock<HashMap<String, ListWeights>>,
+    zones: OnceLock<BTreeMap<String, ListWeights>>,
     /// The pool is valid for this count of health changes, and until `until`.
     changes: u64,
     until: Option<Instant>,
@@ -139,7 +139,7 @@ impl Pool {
         self.zones.get_or_init(|| self.healthy_zones()).get(name)
     }
 
-    fn healthy_zones(&self) -> HashMap<String, ListWeights> {
+    fn healthy_zones(&self) -> BTreeMap<String, ListWeights> {
         let down = self.down.zones();
         let mut zones = self.among.zones();
         zones.retain(|name, weights| {
