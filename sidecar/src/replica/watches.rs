@@ -104,6 +104,14 @@ pub(crate) struct Firing {
     pub(crate) spent: Vec<(ConnId, Withheld)>,
 }
 
+impl Firing {
+    /// An event that no connection receives yet.
+    fn new(path: Arc<str>, kind: EventKind, zxid: Zxid) -> Self {
+        let event = Event { zxid, kind, path, caught_up: false, siblings: None, turn: None };
+        Self { event, to: Vec::new(), spent: Vec::new() }
+    }
+}
+
 /// The watches, indexed both by path and by connection.
 #[derive(Debug)]
 pub(crate) struct WatchTable {
@@ -439,8 +447,7 @@ impl WatchTable {
         // A session leaves free as much as it uses, and the last quarter is for sessions with few watches.
         let has_memory = used + own <= self.memory_max / 4 * 3 || own <= FEW_WATCHES_BYTES && used <= self.memory_max;
         let known = self.paths.get_mut(path);
-        let is_watched = known.is_some();
-        let is_new = known.is_none_or(|(key, _)| !of_conn.paths.contains(key));
+        let is_new = known.as_ref().is_none_or(|(key, _)| !of_conn.paths.contains(key));
         if is_new
             && (!has_memory
                 || of_conn.paths.len() >= self.limits.watches_per_session_max
@@ -448,8 +455,8 @@ impl WatchTable {
         {
             return Err(Declined::TooManyWatches);
         }
-        let (key, watches) = if is_watched {
-            self.paths.get_mut(path).expect("checked above")
+        let (key, watches) = if let Some(known) = known {
+            known
         } else {
             if self.path_bytes + path.len() > self.limits.path_bytes_max {
                 return Err(Declined::TooManyWatches);
@@ -555,52 +562,59 @@ impl WatchTable {
 
     fn fire_node(&mut self, path: &str, kind: EventKind, zxid: Zxid, firings: &mut Vec<Firing>) {
         let awaited = if kind == EventKind::Created { Withheld::Creation } else { Withheld::Data };
-        let (mut to, spent) = self.trigger(path, awaited);
+        let mut firing = self.trigger(path, awaited, kind, zxid);
         if self.recursive > 0 {
-            to.extend(ancestors(path).flat_map(|ancestor| self.conns_with(ancestor, Modes::RECURSIVE)));
-            to.sort_unstable();
-            to.dedup();
+            for watches in ancestors(path).filter_map(|ancestor| self.paths.get(ancestor)) {
+                watches.data.for_each(|conn, modes| {
+                    if modes.has(Modes::RECURSIVE) {
+                        firing.get_or_insert_with(|| Firing::new(path.into(), kind, zxid)).to.push(conn);
+                    }
+                });
+            }
+            if let Some(Firing { to, .. }) = &mut firing {
+                to.sort_unstable();
+                to.dedup();
+            }
         }
-        push(firings, path, kind, zxid, to, spent);
+        push(firings, firing);
     }
 
     /// Fires the child watches of a deleted node, except for connections that its data watches have already notified.
     fn fire_deleted_children(&mut self, path: &str, zxid: Zxid, firings: &mut Vec<Firing>) {
-        let (mut to, spent) = self.trigger(path, Withheld::Children);
-        if let Some(first) = firings.last_mut().filter(|_| !to.is_empty()) {
+        let mut firing = self.trigger(path, Withheld::Children, EventKind::Deleted, zxid);
+        if let Some(Firing { to, spent, .. }) = &mut firing
+            && let Some(first) = firings.last_mut().filter(|_| !to.is_empty())
+        {
             let notified: HashSet<ConnId> = first.to.iter().copied().collect();
             to.retain(|conn| !notified.contains(conn));
             first.spent.extend(spent.iter().filter(|(conn, _)| notified.contains(conn)));
         }
-        push(firings, path, EventKind::Deleted, zxid, to, spent);
+        push(firings, firing);
     }
 
     fn fire_parent(&mut self, path: &str, zxid: Zxid, firings: &mut Vec<Firing>) {
         let Some(parent) = ancestors(path).next() else { return };
-        let (to, spent) = self.trigger(parent, Withheld::Children);
-        push(firings, parent, EventKind::ChildrenChanged, zxid, to, spent);
+        push(firings, self.trigger(parent, Withheld::Children, EventKind::ChildrenChanged, zxid));
     }
 
-    /// Returns the connections whose watches on a path wait for `awaited`, and the one-shot watches among them, which it
-    /// removes.
-    fn trigger(&mut self, path: &str, awaited: Withheld) -> (Vec<ConnId>, Vec<(ConnId, Withheld)>) {
+    /// Returns the event for the watches on a path that wait for `awaited`, and removes the one-shot watches among them.
+    /// Returns `None` if the path has no watches at all.
+    fn trigger(&mut self, path: &str, awaited: Withheld, kind: EventKind, zxid: Zxid) -> Option<Firing> {
         let (table, _) = awaited.mode();
-        let mut to = Vec::new();
-        let mut spent = Vec::new();
-        if let Some((_, watches)) = self.paths.get_mut(path) {
-            watches.of(table).for_each(|conn, modes| {
-                if modes.has(Modes::ARMED) {
-                    to.push(conn);
-                }
-                if modes.has(Modes::ONE_SHOT) {
-                    spent.push((conn, awaited));
-                }
-            });
-        }
-        for (conn, _) in &spent {
+        let (key, watches) = self.paths.get_mut(path)?;
+        let mut firing = Firing::new(key.0.clone(), kind, zxid);
+        watches.of(table).for_each(|conn, modes| {
+            if modes.has(Modes::ARMED) {
+                firing.to.push(conn);
+            }
+            if modes.has(Modes::ONE_SHOT) {
+                firing.spent.push((conn, awaited));
+            }
+        });
+        for (conn, _) in &firing.spent {
             self.take(*conn, path, table, Modes::ONE_SHOT);
         }
-        (to, spent)
+        Some(firing)
     }
 
     /// Removes one mode and any entries that become empty, and returns whether the mode was set.
@@ -634,17 +648,9 @@ enum Table {
     Child,
 }
 
-fn push(
-    firings: &mut Vec<Firing>,
-    path: &str,
-    kind: EventKind,
-    zxid: Zxid,
-    to: Vec<ConnId>,
-    spent: Vec<(ConnId, Withheld)>,
-) {
-    if !to.is_empty() {
-        let event = Event { zxid, kind, path: path.into(), caught_up: false, siblings: None, turn: None };
-        firings.push(Firing { event, to, spent });
+fn push(firings: &mut Vec<Firing>, firing: Option<Firing>) {
+    if let Some(firing) = firing.filter(|firing| !firing.to.is_empty()) {
+        firings.push(firing);
     }
 }
 
