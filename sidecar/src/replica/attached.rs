@@ -108,7 +108,9 @@ impl Attached {
         }
         self.review_nodes(changes, tree, to_wake);
         let notifications = self.watches.turns.apply(changes, tree);
-        self.notify_contenders(notifications, tree, to_wake);
+        if !notifications.is_empty() {
+            self.notify_contenders(notifications, tree, to_wake);
+        }
     }
 
     pub(super) fn notify_contenders(&self, all: Vec<Notification>, tree: &Tree, to_wake: &mut Vec<Arc<SessionQueue>>) {
@@ -118,6 +120,7 @@ impl Attached {
         }
     }
 
+    #[inline]
     pub(super) fn complete(
         &mut self,
         completion: Completion,

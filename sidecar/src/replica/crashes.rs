@@ -58,6 +58,7 @@ impl Expiry {
 
 impl Crashes {
     /// Records a command. `vacated` lists the queues from which it has removed a holder by expiring its session.
+    #[inline]
     pub(super) fn apply(&mut self, now_ms: i64, expiry: Option<Expiry>, vacated: &[&str]) {
         self.now_ms = now_ms;
         let Some(expiry @ Expiry { is_requested: false, .. }) = expiry else { return };

@@ -336,27 +336,28 @@ impl Replica {
                             attached.review(&previous, &tree, &mut to_wake);
                         }
                     }
-                    let denial = match outcome {
-                        Err(Refused { reason: Refusal::NoAuth, failed_op }) if is_from_here => {
-                            tree.explain_denied_write(&command.op, failed_op, &command.author.identities)
+                    if let Some(completion) = completion {
+                        let denial = match outcome {
+                            Err(Refused { reason: Refusal::NoAuth, failed_op }) => {
+                                tree.explain_denied_write(&command.op, failed_op, &command.author.identities)
+                            }
+                            _ => None,
+                        };
+                        let turn = match (&command.op, &completion) {
+                            (Op::Join(join), Completion::Write { queue, turn: Some(request), .. })
+                                if outcome.is_ok() =>
+                            {
+                                let identities = &command.author.identities;
+                                let caller = turns::Caller { conn: queue.conn, session: queue.session, identities };
+                                attached.watches.turns.joined(&tree, (join, *request), &caller, !changes.is_empty())
+                            }
+                            _ => None,
+                        };
+                        let settled = Settled { zxid, outcome, denial, turn: turn.map(Box::new) };
+                        match told_after {
+                            None => attached.complete(completion, settled, &tree, &mut to_wake),
+                            Some(ending) => attached.wait(ending, completion, settled),
                         }
-                        _ => None,
-                    };
-                    let turn = match (&command.op, &completion) {
-                        (Op::Join(join), Some(Completion::Write { queue, turn: Some(request), .. }))
-                            if outcome.is_ok() =>
-                        {
-                            let identities = &command.author.identities;
-                            let caller = turns::Caller { conn: queue.conn, session: queue.session, identities };
-                            attached.watches.turns.joined(&tree, (join, *request), &caller, !changes.is_empty())
-                        }
-                        _ => None,
-                    };
-                    let settled = Settled { zxid, outcome, denial, turn: turn.map(Box::new) };
-                    match (completion, told_after) {
-                        (Some(completion), None) => attached.complete(completion, settled, &tree, &mut to_wake),
-                        (Some(completion), Some(ending)) => attached.wait(ending, completion, settled),
-                        (None, _) => {}
                     }
                     attached.end(&changes, &tree, &mut to_wake, &self.metrics);
                     if is_from_here {

@@ -50,6 +50,7 @@ pub(super) enum Previous<'a> {
 
 impl<'a> Previous<'a> {
     /// Returns `None` if the operation cannot change who may read.
+    #[inline]
     pub(super) fn of(op: &'a Op, tree: &Tree) -> Option<Self> {
         let previous = match op {
             Op::SetAccess { .. } => Self::Policy(tree.access().clone()),

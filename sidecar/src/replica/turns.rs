@@ -163,6 +163,7 @@ impl Turns {
     }
 
     /// Updates the indexes after a command. Turns are evaluated only after its last change, because it is atomic.
+    #[inline]
     pub(super) fn apply(&mut self, changes: &[Change], tree: &Tree) -> Vec<Notification> {
         let mut notifications = Vec::new();
         if self.indexes.is_empty() {
