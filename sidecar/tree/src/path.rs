@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use memchr::memrchr;
+
 /// An absolute, valid path.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Path(Box<str>);
@@ -55,7 +57,7 @@ impl fmt::Display for Path {
 /// The path before the last slash, without validation. The root is its own parent.
 #[must_use]
 pub fn parent_of(path: &str) -> &str {
-    match path.rfind('/') {
+    match memrchr(b'/', path.as_bytes()) {
         None | Some(0) => "/",
         Some(slash) => &path[..slash],
     }
@@ -64,7 +66,7 @@ pub fn parent_of(path: &str) -> &str {
 /// The last component of a path.
 #[must_use]
 pub fn name_of(path: &str) -> &str {
-    &path[path.rfind('/').map_or(0, |slash| slash + 1)..]
+    &path[memrchr(b'/', path.as_bytes()).map_or(0, |slash| slash + 1)..]
 }
 
 /// Like [`Path::parse`], but without allocating.

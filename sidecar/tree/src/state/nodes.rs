@@ -7,6 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use memchr::memchr;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
@@ -134,11 +135,16 @@ impl Nodes {
 
     /// Looks up a path. A malformed path matches no node.
     pub(crate) fn find(&self, path: &str) -> Option<NodeId> {
-        let below_root = path.strip_prefix('/')?;
-        if below_root.is_empty() {
-            return Some(Self::ROOT);
+        let mut rest = path.strip_prefix('/')?;
+        let mut parent = Self::ROOT;
+        if rest.is_empty() {
+            return Some(parent);
         }
-        below_root.split('/').try_fold(Self::ROOT, |parent, name| self.child(parent, name))
+        while let Some(slash) = memchr(b'/', rest.as_bytes()) {
+            parent = self.child(parent, &rest[..slash])?;
+            rest = &rest[slash + 1..];
+        }
+        self.child(parent, rest)
     }
 
     pub(crate) fn child(&self, parent: NodeId, name: &str) -> Option<NodeId> {
