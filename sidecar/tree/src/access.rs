@@ -3,7 +3,10 @@
 //! Rules only grant permissions. Without a policy, everything is allowed. With one, a client that has no grant receives
 //! no data, names, counts or events. In trial mode nothing is denied, and members report what would have been.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, LazyLock},
+};
 
 use sha2::{Digest as _, Sha256};
 
@@ -286,7 +289,8 @@ fn of_part(op: &MultiOp) -> AccessRequest<'_> {
 }
 
 pub(crate) fn to_create(create: &Create) -> AccessRequest<'_> {
-    let is_empty = create.data.as_ref().is_none_or(bytes::Bytes::is_empty) && create.acl == [Acl::open()];
+    static OPEN: LazyLock<[Acl; 1]> = LazyLock::new(|| [Acl::open()]);
+    let is_empty = create.data.as_ref().is_none_or(bytes::Bytes::is_empty) && create.acl == *OPEN;
     match create.mode {
         CreateMode::Persistent | CreateMode::Container | CreateMode::Parent if is_empty => {
             AccessRequest::MakeWay(&create.path)

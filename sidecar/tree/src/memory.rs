@@ -123,7 +123,7 @@ impl Tree {
     fn growth_of_join<'a>(&self, Join { first, second, .. }: &'a Join) -> Growth<'a> {
         let node = self.growth_of_create(first);
         let entry_bytes = if second.is_empty() { node.bytes } else { 2 * node.bytes + second.len() as u64 };
-        let ancestors = self.missing_ancestors(&first.path);
+        let (ancestors, _) = self.missing_ancestors(&first.path);
         let Some(path) = ancestors.first() else { return Growth { bytes: entry_bytes, ..node } };
         let ancestor_bytes: u64 = ancestors.iter().map(|path| NODE_BYTES + path.len() as u64).sum();
         Growth { bytes: ancestor_bytes + entry_bytes, entry_bytes, kind: GrowthKind::Container, path }

@@ -1,7 +1,5 @@
 //! The commands that join and leave a wait queue. They create and delete the same nodes as a client's transactions would.
 
-use std::iter::successors;
-
 use crate::{
     Create, CreateMode, Join, Refusal, Reply, Tree,
     access::to_create,
@@ -29,8 +27,7 @@ impl Tree {
     fn create_entry(&mut self, join: &Join, work: &mut Work<'_>) -> Result<Reply, Refusal> {
         let Join { first, second, if_empty } = join;
         let mut node = Create { data: Some(Default::default()), mode: CreateMode::Parent, ..first.clone() };
-        let missing = self.missing_ancestors(&first.path);
-        let mut parent = self.nodes.find(parent_of(missing.last().unwrap_or(&first.path.as_str())));
+        let (missing, mut parent) = self.missing_ancestors(&first.path);
         for ancestor in missing.into_iter().rev() {
             ancestor.clone_into(&mut node.path);
             // The client then creates the ancestors itself, and gets an error that names the right one.
@@ -53,10 +50,17 @@ impl Tree {
         Ok(reply)
     }
 
-    /// The ancestors of `path` that a [`Join`] would create, the nearest first.
-    pub(crate) fn missing_ancestors<'a>(&self, path: &'a str) -> Vec<&'a str> {
-        let ancestors = successors(Some(parent_of(path)), |path| Some(parent_of(path)));
-        ancestors.take(JOIN_ANCESTORS_MAX).take_while(|path| !self.contains(path)).collect()
+    /// The ancestors of `path` that a [`Join`] would create, the nearest first, and the node above them if it exists.
+    pub(crate) fn missing_ancestors<'a>(&self, mut path: &'a str) -> (Vec<&'a str>, Option<NodeId>) {
+        let mut missing = Vec::new();
+        loop {
+            path = parent_of(path);
+            let found = self.nodes.find(path);
+            if found.is_some() || missing.len() == JOIN_ANCESTORS_MAX {
+                return (missing, found);
+            }
+            missing.push(path);
+        }
     }
 
     pub(crate) fn leave(&mut self, path: &str, work: &mut Work<'_>) -> Result<Reply, Refusal> {

@@ -7,6 +7,8 @@
 //! A ZooKeeper client identifies a contender only by its name. The labels are listed here as well as in the clients,
 //! because the result of a stored command must never change.
 
+use std::fmt::Write as _;
+
 use crate::{Create, CreateMode, Refusal, Tree, path::name_of, state::node::NodeId};
 
 /// The number of a contender equals its parent's count of children, modulo this.
@@ -49,6 +51,13 @@ impl Tree {
         let mut names = self.nodes.children_of(parent).map(|child| self.nodes.get(child).name.as_str());
         names.any(|name| name.bytes().rev().take_while(u8::is_ascii_digit).count() >= 10 && has_label(name))
     }
+}
+
+/// Appends a number with leading zeros to at least ten digits. Padding in the format would write each zero separately.
+pub(crate) fn push_number(path: &mut String, number: u64) {
+    let digits = number.checked_ilog10().unwrap_or(0) as usize + 1;
+    path.push_str("0000000000".get(digits..).unwrap_or_default());
+    write!(path, "{number}").expect("writing to a string does not fail");
 }
 
 fn has_label(name: &str) -> bool {

@@ -8,7 +8,7 @@ use crate::{
     not_a_write,
     path::{self, name_of, parent_of},
     reaping::{is_lock_note, relies_on_parent},
-    sequence::Sequence,
+    sequence::{Sequence, push_number},
     state::{
         digest::PathHash,
         node::{Data, Kind, Life, Name, Node, NodeId, Retention, TTL_MS_MAX},
@@ -54,7 +54,7 @@ impl Tree {
         if create.data.as_ref().is_some_and(|data| data.len() > self.limits.node_bytes_max) {
             return Err(Refusal::LimitExceeded);
         }
-        if !create.path.contains('/') || create.path.contains('\0') {
+        if is_malformed(&create.path) {
             return Err(Refusal::BadArguments);
         }
         let acl = acl::normalize(&create.acl, &work.author.identities, &self.limits, self.level())?;
@@ -66,8 +66,7 @@ impl Tree {
         path.push_str(&create.path);
         let sequence = is_sequential.then(|| self.next_sequence(parent, create)).transpose()?;
         if let Some(Sequence { number, .. }) = sequence {
-            use std::fmt::Write as _;
-            write!(path, "{number:010}").expect("writing to a string does not fail");
+            push_number(&mut path, number);
         }
         if path.len() > self.limits.path_bytes_max {
             return Err(Refusal::LimitExceeded);
@@ -92,12 +91,6 @@ impl Tree {
         }
         let parent_pzxid = self.nodes.get(parent).pzxid();
         let queue_base = self.nodes.get(parent).queue_base();
-        self.change_node(parent, parent_of(&path), |node| {
-            let directory = node.directory_mut();
-            directory.created += 1;
-            directory.queue_base = sequence.map_or(queue_base, |sequence| sequence.queue_base);
-            directory.pzxid = work.zxid;
-        });
         let acl = self.nodes.acls.acquire(&acl);
         let id = self.nodes.insert(Node {
             parent,
@@ -117,6 +110,13 @@ impl Tree {
             work.remember(|| Undo::Usage { id, data });
         }
         self.attach(id, &path);
+        // After the child is linked, so that a new container does not enter the reaping index in between.
+        self.change_node(parent, parent_of(&path), |node| {
+            let directory = node.directory_mut();
+            directory.created += 1;
+            directory.queue_base = sequence.map_or(queue_base, |sequence| sequence.queue_base);
+            directory.pzxid = work.zxid;
+        });
         work.remember(|| Undo::Create { id, parent_pzxid, queue_base });
         work.changes.push(Change::Created { path: path.clone() });
         work.changes.extend(passed);
@@ -175,7 +175,7 @@ impl Tree {
     }
 
     pub(crate) fn delete(&mut self, delete: &Delete, work: &mut Work<'_>) -> Result<Reply, Refusal> {
-        if !delete.path.contains('/') || delete.path.contains('\0') || RESERVED.contains(&delete.path.as_str()) {
+        if is_malformed(&delete.path) || RESERVED.contains(&delete.path.as_str()) {
             return Err(Refusal::BadArguments);
         }
         let parent = self.nodes.find(parent_of(&delete.path)).ok_or(Refusal::NoNode)?;
@@ -335,19 +335,20 @@ impl Tree {
 
     /// Links a node of the arena into the tree, and updates all derived state.
     pub(crate) fn attach(&mut self, id: NodeId, path: &str) {
-        let parent = self.nodes.get(id).parent;
-        let parent_due_before = self.nodes.get(parent).due_from_ms();
-        self.nodes.count_transient(parent, -1, &mut self.sessions);
-        self.nodes.link(id);
-        self.nodes.count_transient(id, 1, &mut self.sessions);
-        self.nodes.add_below(parent, 1, self.nodes.get(id).data.bytes());
-        self.reaping.update(parent, parent_due_before, self.nodes.get(parent).due_from_ms());
-        self.reaping.update(id, None, self.nodes.get(id).due_from_ms());
-        self.digest.add(self.nodes.item(id, PathHash::of(path)));
         let node = self.nodes.get(id);
+        let parent = node.parent;
+        let bytes = node.data.bytes();
         if let Kind::Ephemeral(owner) = node.life.kind() {
             self.sessions.own(owner, node.czxid, id);
         }
+        self.digest.add(self.nodes.item(id, PathHash::of(path)));
+        self.reaping.update(id, None, node.due_from_ms());
+        // A node with children is never reapable.
+        self.reaping.update(parent, self.nodes.get(parent).due_from_ms(), None);
+        self.nodes.count_transient(parent, -1, &mut self.sessions);
+        self.nodes.link(id);
+        self.nodes.count_transient(id, 1, &mut self.sessions);
+        self.nodes.add_below(parent, 1, bytes);
         self.show_usages(path);
         self.quota_node_created(id, path);
     }
@@ -356,18 +357,18 @@ impl Tree {
     pub(crate) fn detach(&mut self, id: NodeId, path: &str) {
         self.quota_node_deleted(path);
         let node = self.nodes.get(id);
+        let parent = node.parent;
+        let bytes = node.data.bytes();
         if let Kind::Ephemeral(owner) = node.life.kind() {
             self.sessions.disown(owner, node.czxid, id);
         }
         self.digest.remove(self.nodes.item(id, PathHash::of(path)));
-        self.reaping.update(id, self.nodes.get(id).due_from_ms(), None);
-        let parent = self.nodes.get(id).parent;
-        let parent_due_before = self.nodes.get(parent).due_from_ms();
+        self.reaping.update(id, node.due_from_ms(), None);
         self.nodes.count_transient(id, -1, &mut self.sessions);
         self.nodes.unlink(id);
         self.nodes.count_transient(parent, 1, &mut self.sessions);
-        self.nodes.add_below(parent, -1, -self.nodes.get(id).data.bytes());
-        self.reaping.update(parent, parent_due_before, self.nodes.get(parent).due_from_ms());
+        self.nodes.add_below(parent, -1, -bytes);
+        self.reaping.update(parent, None, self.nodes.get(parent).due_from_ms());
         self.show_usages(path);
     }
 
@@ -422,6 +423,11 @@ fn kind_of(create: &Create, author: SessionId) -> Result<(Kind, bool), Refusal> 
         CreateMode::PersistentWithTtl { ttl_ms } => (ttl(ttl_ms)?, false),
         CreateMode::PersistentSequentialWithTtl { ttl_ms } => (ttl(ttl_ms)?, true),
     })
+}
+
+/// Whether ZooKeeper rejects a path before it looks up the parent.
+fn is_malformed(path: &str) -> bool {
+    !path.contains('/') || memchr::memchr(0, path.as_bytes()).is_some()
 }
 
 fn ttl(ttl_ms: u64) -> Result<Kind, Refusal> {

@@ -23,6 +23,17 @@ fn number(path: &str) -> u64 {
     path.rsplit(['-', '_']).next().unwrap().parse().unwrap()
 }
 
+#[test]
+fn numbers_are_padded_to_ten_digits() {
+    for number in (0..20).map(|power| 10_u64.pow(power)).flat_map(|number| [number - 1, number]) {
+        let mut path = "/n-".to_owned();
+
+        push_number(&mut path, number);
+
+        assert_eq!(path, format!("/n-{number:010}"));
+    }
+}
+
 impl Queue {
     fn at_level(level: u32) -> Self {
         let mut queue = Self { tree: Tree::new(Limits::DEFAULT), author: Author::default(), seq: 0 };
