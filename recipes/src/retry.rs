@@ -19,25 +19,26 @@ pub(crate) async fn retry_through_outages<T, Fut>(client: &Client, mut attempt: 
 where
     Fut: Future<Output = Result<T>>,
 {
+    // Boxed, because they are large and rarely needed, and callers move this future.
     let mut outage_delays = None;
     let mut refusal_delays = None;
     loop {
         let error = match attempt().await {
-            Err(Error::LeaseWait { .. }) => {
-                while is_in_lease_wait(client) {
-                    client.sleep(LEASE_WAIT_POLL).await;
-                }
-                continue;
-            }
             Err(error) => error,
             settled => return settled,
         };
+        if matches!(error, Error::LeaseWait { .. }) {
+            while is_in_lease_wait(client) {
+                client.sleep(LEASE_WAIT_POLL).await;
+            }
+            continue;
+        }
         let delay = if is_outage(&error) {
             // Fails if the client has stopped permanently, or if its credentials are rejected, which `is_denied`.
             Box::pin(client.ready(Duration::MAX)).await?;
-            outage_delays.get_or_insert_with(|| RetryPolicy::forever().delays()).next_delay()
+            outage_delays.get_or_insert_with(|| Box::new(RetryPolicy::forever().delays())).next_delay()
         } else if is_transient(&error) {
-            refusal_delays.get_or_insert_with(|| client.retry_policy().delays()).next_delay()
+            refusal_delays.get_or_insert_with(|| Box::new(client.retry_policy().delays())).next_delay()
         } else {
             None
         };

@@ -136,7 +136,8 @@ impl<G: Send + 'static> Lock<G> {
 
     pub(super) async fn decide(self, deadline: Deadline) -> Result<Waited<G>> {
         let data = self.node_data();
-        self.options.decide(&mut self.target?, data, Some(deadline)).await
+        let mut target = self.target?;
+        self.options.decide(&mut target, data, Some(deadline)).await
     }
 
     async fn run(self) -> Result<G> {

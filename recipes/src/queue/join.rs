@@ -64,7 +64,7 @@ impl WaitQueue {
             {
                 return Err(over.into());
             }
-            let delays = delays.get_or_insert_with(|| self.client.retry_policy().delays());
+            let delays = delays.get_or_insert_with(|| Box::new(self.client.retry_policy().delays()));
             let Some(delay) = delays.next_delay() else { return Err(error.into()) };
             self.client.sleep(delay).await;
         }

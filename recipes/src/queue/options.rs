@@ -133,7 +133,7 @@ impl WaitOptions {
         }));
         let wait = target.wait(data, deadline, listeners, is_queued).instrument(span.clone());
         let waited = match cancel {
-            Some(cancel) => cancel.run_until_cancelled(wait).await,
+            Some(cancel) => Box::pin(cancel.run_until_cancelled(wait)).await,
             None => Some(wait.await),
         };
         let waited = waited.unwrap_or_else(|| Err(Error::Cancelled { path: target.path.clone() }));

@@ -111,11 +111,10 @@ impl WaitQueue {
         listeners: &mut Listeners,
     ) -> Result<Entry> {
         loop {
-            let entry = match first.take() {
-                None => retry_through_outages(self.client(), || self.enter(request)).await?,
-                entry => entry,
-            };
-            let Some(mut entry) = entry else { continue };
+            if first.is_none() {
+                first = retry_through_outages(self.client(), || self.enter(request)).await?;
+            }
+            let Some(mut entry) = first.take() else { continue };
             match self.wait_with(&mut entry, listeners).await? {
                 Ok(()) => return Ok(entry),
                 Err(reason) => listeners.notify(WaitEvent::Requeued { reason }),
