@@ -19,7 +19,7 @@ use crate::{
 /// Returns the value of type `T` that all handles of the client share. It must not contain a handle, or neither is freed.
 pub fn shared_state<T: Any + Default + Send + Sync>(client: &Client) -> Arc<T> {
     let mut all = client.core.extensions.lock();
-    all.iter().find_map(|state| state.clone().downcast().ok()).unwrap_or_else(|| {
+    all.iter().find(|state| state.is::<T>()).and_then(|state| state.clone().downcast().ok()).unwrap_or_else(|| {
         let state = Arc::new(T::default());
         all.push(state.clone());
         state

@@ -7,10 +7,11 @@ use crate::error::{Error, Result};
 /// The longest path that the client sends. The ensemble's limit may be lower.
 const PATH_BYTES_MAX: usize = 64 * 1024;
 
-/// The prefix of all paths of a client. Empty if there is none.
+/// The prefix of all paths of a client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Namespace {
-    prefix: Arc<str>,
+    /// `None` instead of an empty string, so that cloning a client without a namespace counts no references for it.
+    prefix: Option<Arc<str>>,
 }
 
 impl Namespace {
@@ -21,7 +22,7 @@ impl Namespace {
         if path == "/" {
             return Ok(self.clone());
         }
-        Ok(Self { prefix: format!("{}{path}", self.prefix).into() })
+        Ok(Self { prefix: Some(format!("{}{path}", self.prefix()).into()) })
     }
 
     /// Validates a path and prepends the namespace. Without a namespace, an owned path is not copied.
@@ -36,11 +37,11 @@ impl Namespace {
             Some("") | None => check(path.as_ref())?,
             Some(parent) => check(parent)?,
         }
-        Ok(if path.as_ref() == "/" { format!("{}/", self.prefix) } else { self.join(path) })
+        Ok(if path.as_ref() == "/" { format!("{}/", self.prefix()) } else { self.join(path) })
     }
 
     fn join(&self, path: impl AsRef<str> + Into<String>) -> String {
-        match &*self.prefix {
+        match self.prefix() {
             "" => path.into(),
             prefix if path.as_ref() == "/" => prefix.to_owned(),
             prefix => [prefix, path.as_ref()].concat(),
@@ -49,7 +50,7 @@ impl Namespace {
 
     /// Removes the namespace from a path. A path outside the namespace is unchanged.
     pub(crate) fn strip<'a>(&self, full: &'a str) -> &'a str {
-        match full.strip_prefix(&*self.prefix) {
+        match full.strip_prefix(self.prefix()) {
             Some("") => "/",
             Some(path) if path.starts_with('/') => path,
             _ => full,
@@ -58,11 +59,11 @@ impl Namespace {
 
     /// [`Namespace::strip`] without a copy where there is no namespace.
     pub(crate) fn strip_owned(&self, full: String) -> String {
-        if self.prefix.is_empty() { full } else { self.strip(&full).to_owned() }
+        if self.prefix.is_none() { full } else { self.strip(&full).to_owned() }
     }
 
     pub(crate) fn prefix(&self) -> &str {
-        &self.prefix
+        self.prefix.as_deref().unwrap_or_default()
     }
 }
 
@@ -95,13 +96,15 @@ pub fn check(path: &str) -> Result<()> {
         return refuse("it is longer than 64 KiB; shorten it");
     }
     let Some(rest) = path.strip_prefix('/') else { return refuse("it must start with a slash") };
-    for part in rest.split('/') {
-        match part {
-            "" => return refuse("it has an empty segment; remove the repeated or trailing slash"),
-            "." | ".." => {
-                return refuse("the segments `.` and `..` are not allowed; write the absolute path without them");
+    if may_have_invalid_segment(path) {
+        for part in rest.split('/') {
+            match part {
+                "" => return refuse("it has an empty segment; remove the repeated or trailing slash"),
+                "." | ".." => {
+                    return refuse("the segments `.` and `..` are not allowed; write the absolute path without them");
+                }
+                _ => {}
             }
-            _ => {}
         }
     }
     // Fast path for printable ASCII, which is vectorized because it has no early exit.
@@ -113,6 +116,13 @@ pub fn check(path: &str) -> Result<()> {
         return refuse("it contains a control, private-use or reserved character; remove or encode it");
     }
     Ok(())
+}
+
+/// Whether a slash is last, or precedes a slash or a dot. This is vectorized, and much faster than splitting the path.
+fn may_have_invalid_segment(path: &str) -> bool {
+    let bytes = path.as_bytes();
+    let pairs = bytes.iter().zip(&bytes[1..]);
+    pairs.fold(path.ends_with('/'), |any, (before, byte)| any | ((*before == b'/') & matches!(byte, b'/' | b'.')))
 }
 
 #[cfg(test)]

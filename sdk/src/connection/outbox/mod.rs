@@ -414,7 +414,8 @@ impl Outbox {
         *yielded = false;
         let taken = room.min(FRAME_REQUESTS_MAX).min(waiting.entries.len());
         let mut batch: VecDeque<Entry> = if taken == waiting.entries.len() {
-            std::mem::take(&mut waiting.entries)
+            // The next frame probably has as many requests, and growing the queue would copy them.
+            std::mem::replace(&mut waiting.entries, VecDeque::with_capacity(taken))
         } else {
             waiting.entries.drain(..taken).collect()
         };
