@@ -343,9 +343,11 @@ impl Tree {
         }
         self.digest.add(self.nodes.item(id, PathHash::of(path)));
         self.reaping.update(id, None, node.due_from_ms());
-        // A node with children is never reapable.
-        self.reaping.update(parent, self.nodes.get(parent).due_from_ms(), None);
-        self.nodes.count_transient(parent, -1, &mut self.sessions);
+        // A node with children is neither reapable nor transient.
+        if self.nodes.get(parent).child_count() == 0 {
+            self.reaping.update(parent, self.nodes.get(parent).due_from_ms(), None);
+            self.nodes.count_transient(parent, -1, &mut self.sessions);
+        }
         self.nodes.link(id);
         self.nodes.count_transient(id, 1, &mut self.sessions);
         self.nodes.add_below(parent, 1, bytes);
@@ -366,9 +368,11 @@ impl Tree {
         self.reaping.update(id, node.due_from_ms(), None);
         self.nodes.count_transient(id, -1, &mut self.sessions);
         self.nodes.unlink(id);
-        self.nodes.count_transient(parent, 1, &mut self.sessions);
         self.nodes.add_below(parent, -1, -bytes);
-        self.reaping.update(parent, None, self.nodes.get(parent).due_from_ms());
+        if self.nodes.get(parent).child_count() == 0 {
+            self.reaping.update(parent, None, self.nodes.get(parent).due_from_ms());
+            self.nodes.count_transient(parent, 1, &mut self.sessions);
+        }
         self.show_usages(path);
     }
 
