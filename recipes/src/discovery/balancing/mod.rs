@@ -230,6 +230,7 @@ impl Pick {
     }
 
     /// Reports that the instance has responded, which clears its earlier failures.
+    #[inline]
     pub fn success(self) {
         self.endpoint.stats.succeeded();
     }

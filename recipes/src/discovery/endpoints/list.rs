@@ -54,6 +54,7 @@ impl EndpointList {
     }
 
     /// Panics if `index` is out of bounds.
+    #[inline]
     pub(crate) fn at(&self, index: usize) -> &Arc<Endpoint> {
         let first = self.lookup.get_or_init(|| self.lookup_table())[index / STRIDE];
         let found = self.chunks[first..].iter().find_map(|(start, chunk)| chunk.endpoints.get(index - start));

@@ -203,6 +203,7 @@ impl EndpointStats {
         })
     }
 
+    #[inline]
     pub(crate) fn succeeded(&self) {
         // Reading the clock would take about as long as the pick.
         if self.has_record.load(Ordering::Relaxed) {
