@@ -315,20 +315,23 @@ impl Paths {
         (hash >> 40) as usize % SHARDS
     }
 
+    /// The hash with which to change a path's entry. Finding and then inserting or removing it needs only one.
+    fn hash(&self, path: &str) -> u64 {
+        hash_of(path, self.seed)
+    }
+
     fn get(&self, path: &str) -> Option<&PathWatches> {
-        let hash = hash_of(path, self.seed);
+        let hash = self.hash(path);
         self.shards[Self::shard_of(hash)].find(hash, |(key, _)| *key.0 == *path).map(|(_, watches)| watches)
     }
 
-    fn get_mut(&mut self, path: &str) -> Option<(&PathKey, &mut PathWatches)> {
-        let hash = hash_of(path, self.seed);
+    fn get_mut(&mut self, hash: u64, path: &str) -> Option<(&PathKey, &mut PathWatches)> {
         let shard = &mut self.shards[Self::shard_of(hash)];
         shard.find_mut(hash, |(key, _)| *key.0 == *path).map(|(key, watches)| (&*key, watches))
     }
 
     /// Inserts a path. The caller must have checked that it is not present.
-    fn insert(&mut self, path: &str) -> (&PathKey, &mut PathWatches) {
-        let hash = hash_of(path, self.seed);
+    fn insert(&mut self, hash: u64, path: &str) -> (&PathKey, &mut PathWatches) {
         let seed = self.seed;
         let new = (PathKey(path.into()), PathWatches::default());
         self.count += 1;
@@ -337,8 +340,7 @@ impl Paths {
         (key, watches)
     }
 
-    fn remove(&mut self, path: &str) {
-        let hash = hash_of(path, self.seed);
+    fn remove(&mut self, hash: u64, path: &str) {
         let seed = self.seed;
         let shard = &mut self.shards[Self::shard_of(hash)];
         let Ok(entry) = shard.find_entry(hash, |(key, _)| *key.0 == *path) else { return };
@@ -446,7 +448,8 @@ impl WatchTable {
         let own = of_conn.bytes + path.len() + of_conn.paths.len() * WATCH_BYTES;
         // A session leaves free as much as it uses, and the last quarter is for sessions with few watches.
         let has_memory = used + own <= self.memory_max / 4 * 3 || own <= FEW_WATCHES_BYTES && used <= self.memory_max;
-        let known = self.paths.get_mut(path);
+        let hash = self.paths.hash(path);
+        let known = self.paths.get_mut(hash, path);
         let is_new = known.as_ref().is_none_or(|(key, _)| !of_conn.paths.contains(key));
         if is_new
             && (!has_memory
@@ -462,7 +465,7 @@ impl WatchTable {
                 return Err(Declined::TooManyWatches);
             }
             self.path_bytes += path.len();
-            self.paths.insert(path)
+            self.paths.insert(hash, path)
         };
         if is_new {
             of_conn.bytes += path.len();
@@ -517,13 +520,14 @@ impl WatchTable {
         for _ in 0..paths_max {
             let Some(PathKey(path)) = watched.paths.pop_first() else { break };
             watched.bytes -= path.len();
-            let (_, watches) = self.paths.get_mut(&path).expect("every watched path is in the table");
+            let hash = self.paths.hash(&path);
+            let (_, watches) = self.paths.get_mut(hash, &path).expect("every watched path is in the table");
             let data = watches.data.remove(conn, Modes::ALL);
             let child = watches.child.remove(conn, Modes::ALL);
             self.count -= data.count() + child.count();
             self.recursive -= usize::from(data.has(Modes::RECURSIVE));
             if watches.data.is_empty() && watches.child.is_empty() {
-                self.paths.remove(&path);
+                self.paths.remove(hash, &path);
                 self.path_bytes -= path.len();
             }
         }
@@ -601,7 +605,7 @@ impl WatchTable {
     /// Returns `None` if the path has no watches at all.
     fn trigger(&mut self, path: &str, awaited: Withheld, kind: EventKind, zxid: Zxid) -> Option<Firing> {
         let (table, _) = awaited.mode();
-        let (key, watches) = self.paths.get_mut(path)?;
+        let (key, watches) = self.paths.get_mut(self.paths.hash(path), path)?;
         let mut firing = Firing::new(key.0.clone(), kind, zxid);
         watches.of(table).for_each(|conn, modes| {
             if modes.has(Modes::ARMED) {
@@ -619,7 +623,8 @@ impl WatchTable {
 
     /// Removes one mode and any entries that become empty, and returns whether the mode was set.
     fn take(&mut self, conn: ConnId, path: &str, table: Table, mode: Modes) -> bool {
-        let Some((key, watches)) = self.paths.get_mut(path) else { return false };
+        let hash = self.paths.hash(path);
+        let Some((key, watches)) = self.paths.get_mut(hash, path) else { return false };
         if !watches.of(table).remove(conn, mode).has(mode) {
             return false;
         }
@@ -635,7 +640,7 @@ impl WatchTable {
             of_conn.bytes -= path.len();
         }
         if watches.data.is_empty() && watches.child.is_empty() {
-            self.paths.remove(path);
+            self.paths.remove(hash, path);
             self.path_bytes -= path.len();
         }
         true
