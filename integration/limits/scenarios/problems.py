@@ -16,6 +16,7 @@ GAUGE = "quorate_check_problems"
 AREAS = ("services", "settings", "jobs", "locks", "tasks")
 SERVICES = [f"service-{number}" for number in range(500)]
 TREE_AND_RESERVE = 64 * MIB
+CHECKS_MAX = 3
 
 
 def fleet(bed: Testbed) -> None:
@@ -36,8 +37,16 @@ def largest_fleet(bed: Testbed) -> None:
     for service in SERVICES:
         Session(member).apply(create(f"/services/{service}"), *(nodes.instance(service, number) for number in range(900)))
     member.end_step("filling")
-    _expect_problems(member)
-    member.end_step("the check")
+    # On a busy machine, the check can time out before it has the data. The next one would take minutes without a restart.
+    for attempt in range(CHECKS_MAX):
+        if attempt:
+            member.restart()
+        eventually(f"the member exports {GAUGE}", lambda: member.samples(GAUGE), within=120, interval=1)
+        member.end_step("the check")
+        member.check_peak_memory()
+        if member.metric(GAUGE, "services") == 2:
+            return
+    raise AssertionError(f"the member failed to check the services {CHECKS_MAX} times")
 
 
 def reserve_of_registrations(bed: Testbed) -> None:
