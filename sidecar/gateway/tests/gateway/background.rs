@@ -47,7 +47,8 @@ async fn locks_and_registrations_outlast_a_blocked_background_runtime() {
         tokio::spawn(async move { http.get(path).await })
     });
 
-    locks::post(&http, "acquire", json!({"id": "a", "path": locks::PATH, "ttl_ms": 10_000})).await.ok();
+    let lock = json!({"id": "a", "path": locks::PATH, "ttl_ms": 10_000, "wait_ms": 5_000});
+    locks::post(&http, "acquire", lock).await.ok();
     http.post(registrar::REGISTER, registrar::orders(json!([]))).await.ok();
     let consul = json!({"Name": "web", "Port": 80, "Check": {"TTL": "10s"}});
     assert_eq!(http.send(Method::PUT, "/v1/agent/service/register", consul.to_string()).await.status, 200);
