@@ -32,6 +32,8 @@ def main(pid: str, thread: str, port: str) -> None:
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", int(port))) as connection:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             connection.sendall(PREFACE + _frame(SETTINGS))
+            # A server binds its ports before it loads its data, and serves them only afterwards.
+            _ping(connection, statistics)
             while True:
                 print(_ping(connection, statistics), flush=True)
                 time.sleep(PING_INTERVAL)

@@ -32,6 +32,7 @@ SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "reports-gateway": reports.gateway,
     "reports-administration": reports.administration,
     "embedded-member": embedded.full_tree,
+    "log-replay": reports.replay,
     "sessions-expiry": reports.expiry,
     "counter-wraps-31-bits": partial(counters.empty_queue_wraps, boundary=2**31),
     "counter-wraps-10-digits": partial(counters.empty_queue_wraps, boundary=10**10),

@@ -110,6 +110,15 @@ def expiry(bed: Testbed) -> None:
     member.end_step("the expiry of all sessions")
 
 
+def replay(bed: Testbed) -> None:
+    member = Server(bed, LONG_SESSIONS, memory_limit=4 * GIB).start()
+    Session(member).apply(create("/wide"), *(create(f"/wide/{number}") for number in range(CHILDREN)))
+    member.end_step("filling")
+    assert "snapshot written" not in member.log.read_text(), "the restart would not replay the whole log"
+    member.restart()
+    member.end_step("the replay of the log")
+
+
 def _full_member(bed: Testbed) -> Server:
     member = Server(bed, LONG_SESSIONS, "--four-letter-words=*", memory_limit=4 * GIB).start()
     session = Session(member)
