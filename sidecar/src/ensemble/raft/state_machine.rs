@@ -35,6 +35,9 @@ use crate::{
     telemetry::traces,
 };
 
+/// How many commands use one unit of Tokio's budget, of which a task has 128 before it must yield.
+const COMMANDS_PER_BUDGET_UNIT: usize = 16;
+
 pub(crate) type Raft = OpaqueArc<openraft::Raft<Types, StateMachine>>;
 pub(crate) type TypedSnapshot = openraft::Snapshot<<LeaderId as RaftLeaderId>::Committed, Membership, SnapshotFile>;
 
@@ -151,6 +154,7 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index;
+            let mut commands = 0;
             match entry.payload {
                 EntryPayload::Blank => self.apply_commands(index, &Batch::default()).await?,
                 EntryPayload::Membership(membership) => {
@@ -168,6 +172,7 @@ impl RaftStateMachine<Types> for StateMachine {
                         self.renumber_repeats(&mut batch.commands);
                     }
                     self.apply_commands(index, &batch).await?;
+                    commands = batch.commands.len();
                 }
             }
             self.applied = Some(entry.log_id);
@@ -175,7 +180,9 @@ impl RaftStateMachine<Types> for StateMachine {
                 responder.send(EntryApplied);
             }
             // Yield periodically, because catching up can take a long time.
-            tokio::task::coop::consume_budget().await;
+            for _ in 0..=commands / COMMANDS_PER_BUDGET_UNIT {
+                tokio::task::coop::consume_budget().await;
+            }
         }
         self.notify_position().await
     }
