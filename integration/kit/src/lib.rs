@@ -1,6 +1,7 @@
 //! What the tests of all crates share. This crate does not depend on the SDK or the recipes.
 
 pub mod cargo;
+pub mod certificates;
 pub mod explore;
 #[cfg(feature = "runner")]
 pub mod failpoint;
