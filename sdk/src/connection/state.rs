@@ -91,7 +91,7 @@ pub enum ChangeReason {
     /// The client is moving from a [fallback](crate::ClientBuilder::fallback) endpoint back to a preferred one.
     Returning,
     /// The client is moving to a new connection to the same server, because its
-    /// [token file](crate::ClientBuilder::token_file) has changed.
+    /// [token file](crate::ClientBuilder::token_file) or its [certificate](crate::Tls::certificate) has changed.
     TokenRenewed,
 }
 

@@ -40,7 +40,7 @@ use super::{
     connector::Io,
     endpoints::{Address, Route, Seed},
     failure::Failure,
-    socket::Socket,
+    socket::{Presented, Socket},
     unix,
 };
 
@@ -78,6 +78,7 @@ pub(crate) struct Connection {
     channel: Channel,
     refusal: Arc<OnceLock<TlsError>>,
     header: Header,
+    presented: Option<Presented>,
     /// Cancelled when the server has sent something or closed the connection. Only TCP connections wait for that.
     responded: CancellationToken,
     bytes_read: Arc<AtomicUsize>,
@@ -102,6 +103,12 @@ impl Service<Uri> for Once {
 }
 
 impl Connection {
+    /// Whether a new connection would present another client certificate.
+    pub(crate) async fn has_outdated_certificate(&self) -> bool {
+        let Some(presented) = &self.presented else { return false };
+        presented.is_outdated().await
+    }
+
     /// Whether a new connection would present another token, or fail to read one.
     pub(crate) async fn has_outdated_token(
         &self,
@@ -124,7 +131,7 @@ impl Connection {
         let responded = CancellationToken::new();
         let opened =
             tokio::time::timeout(within, open_stream(seed, address, tls, responded.clone().drop_guard())).await;
-        let (socket, refusal) =
+        let Opened { socket, refusal, presented } =
             opened.map_err(|_| Failure::Unreachable(format!("connection timed out after {within:?}")))??;
         let unreachable = |error: tonic::transport::Error| {
             // The root cause is more informative than its wrappers.
@@ -144,7 +151,7 @@ impl Connection {
             .connect_with_connector(Once(Some(Monitored { stream: socket, bytes_read: bytes_read.clone() })))
             .await
             .map_err(unreachable)?;
-        Ok(Self { channel, refusal, header, responded, bytes_read })
+        Ok(Self { channel, refusal, header, presented, responded, bytes_read })
     }
 
     /// Waits for the server's HTTP/2 settings. A paused process, or a proxy without a backend, accepts a connection but
@@ -191,24 +198,31 @@ impl Connection {
     }
 }
 
-/// Opens the byte stream of a connection. Also returns the cell in which a TLS rejection will be recorded.
+/// The byte stream of a connection.
+struct Opened {
+    socket: Box<dyn Io>,
+    /// The cell in which a TLS rejection will be recorded.
+    refusal: Arc<OnceLock<TlsError>>,
+    presented: Option<Presented>,
+}
+
 async fn open_stream(
     seed: &Seed,
     address: &Address,
     tls: Option<&Arc<Connector>>,
     first_read: DropGuard,
-) -> Result<(Box<dyn Io>, Arc<OnceLock<TlsError>>), Failure> {
+) -> Result<Opened, Failure> {
     let stream = match (address, seed.route()) {
         (Address::Tcp(address), _) => {
             let socket = Socket::open(seed, *address, tls, first_read).await?;
-            let refusal = socket.refusal();
-            return Ok((Box::new(socket), refusal));
+            return Ok(Opened { refusal: socket.refusal(), presented: socket.presented(), socket: Box::new(socket) });
         }
         (_, Route::Unix { path, identifies }) => unix::connect(path, *identifies).await,
         (_, Route::Connector(connector)) => connector.connect().await,
         (_, Route::Tcp(_)) => unreachable!("a TCP seed resolves to TCP addresses"),
     };
-    Ok((stream.map_err(|error| Failure::Unreachable(error.to_string()))?, Arc::default()))
+    let socket = stream.map_err(|error| Failure::Unreachable(error.to_string()))?;
+    Ok(Opened { socket, refusal: Arc::default(), presented: None })
 }
 
 /// Builds the `authorization` header. Credentials are sent only over TLS or to this machine.

@@ -12,7 +12,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use quorate_tls::{Connector, Stream, TlsError, is_http2_refusal};
+use quorate_tls::{Connector, Loaded, Stream, TlsError, is_http2_refusal};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -27,7 +27,7 @@ pub(super) struct Socket {
     stream: Stream,
     refusal: Arc<OnceLock<TlsError>>,
     authority: String,
-    tls: Option<Arc<Connector>>,
+    tls: Option<Presented>,
     /// Dropped at the first read that returns, which signals that the server has responded.
     first_read: Option<DropGuard>,
 }
@@ -43,12 +43,19 @@ impl Socket {
         let unreachable = |error: io::Error| Failure::Unreachable(error.to_string());
         let socket = TcpStream::connect(address).await.map_err(unreachable)?;
         socket.set_nodelay(true).map_err(unreachable)?;
-        let tls = tls.filter(|_| seed.is_secured()).cloned();
+        let tls = match tls.filter(|_| seed.is_secured()) {
+            Some(connector) => Some(Presented { loaded: reload(connector).await, connector: connector.clone() }),
+            None => None,
+        };
         let stream = match &tls {
-            Some(connector) => secure(socket, seed, connector).await.map_err(Failure::Tls)?,
+            Some(tls) => secure(socket, seed, &tls.connector).await.map_err(Failure::Tls)?,
             None => socket.into(),
         };
         Ok(Self { stream, refusal: Arc::default(), authority: seed.authority(), tls, first_read: Some(first_read) })
+    }
+
+    pub(super) fn presented(&self) -> Option<Presented> {
+        self.tls.clone()
     }
 
     /// Returns the cell in which a rejection will be recorded.
@@ -58,7 +65,7 @@ impl Socket {
 
     fn record_refusal(&self, read: &io::Result<()>, bytes: &[u8]) {
         let refusal = match (&self.tls, read) {
-            (Some(connector), Err(error)) => {
+            (Some(Presented { connector, .. }), Err(error)) => {
                 let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) else { return };
                 let current = connector.certificates().current();
                 TlsError::of_server(error, &self.authority, current.certificate())
@@ -73,11 +80,30 @@ impl Socket {
     }
 }
 
-/// Performs the TLS handshake with the current certificates.
-async fn secure(socket: TcpStream, seed: &Seed, connector: &Arc<Connector>) -> Result<Stream, TlsError> {
+/// The certificates with which a TLS connection was opened.
+#[derive(Clone, Debug)]
+pub(super) struct Presented {
+    loaded: Arc<Loaded>,
+    connector: Arc<Connector>,
+}
+
+impl Presented {
+    /// Whether a new connection would present another client certificate.
+    pub(super) async fn is_outdated(&self) -> bool {
+        let Some(certificate) = self.loaded.certificate() else { return false };
+        reload(&self.connector).await.certificate() != Some(certificate)
+    }
+}
+
+async fn reload(connector: &Connector) -> Arc<Loaded> {
     let certificates = connector.certificates().clone();
     // If reloading fails, the last good certificates stay in use.
     _ = tokio::task::spawn_blocking(move || certificates.refresh_in_time()).await;
+    connector.certificates().current()
+}
+
+/// Performs the TLS handshake with the current certificates.
+async fn secure(socket: TcpStream, seed: &Seed, connector: &Arc<Connector>) -> Result<Stream, TlsError> {
     connector.connect(socket, seed.host()).await.map_err(|error| {
         let current = connector.certificates().current();
         TlsError::with_server(&error, &seed.authority(), current.certificate())

@@ -15,8 +15,8 @@ use crate::error::{Error, Result};
 /// Requires the `tls` feature, which uses ring, or a rustls crypto provider that the application has installed.
 ///
 /// The files are in PEM format. They are read on the first connection and reloaded when they change, so a renewed
-/// certificate takes effect without a restart. If they are invalid, connecting fails with [`Error::Config`]. Clones
-/// share the loaded files.
+/// certificate takes effect without a restart: within about ten seconds, the session moves to a new connection and keeps
+/// its locks. If the files are invalid, connecting fails with [`Error::Config`]. Clones share the loaded files.
 ///
 /// A client without explicit settings uses [`Tls::from_env`].
 ///

@@ -24,7 +24,7 @@ use crate::{
 
 /// After an election, all servers recover at about the same time. The current one gets this much longer.
 const GRACE: Duration = Duration::from_millis(100);
-const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const CREDENTIAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Search<'a> {
     pub(super) endpoints: &'a Endpoints,
@@ -60,26 +60,37 @@ impl Search<'_> {
         }
     }
 
-    /// Waits until the token file has changed, and the `current` server accepts the new token. Otherwise, that server
-    /// would disconnect the client when the old token expires, and the session would move to a fallback.
-    pub(super) async fn renewed_token(&self, current: Target, connection: Connection) -> (Target, Connection) {
-        let authorization @ Authorization::TokenFile(_) = &self.options.authorization else { return pending().await };
+    /// Waits until the token file or the client certificate has changed, and the `current` server accepts the new one.
+    /// Otherwise, that server would disconnect the client when the old one expires, and the session would move to a
+    /// fallback.
+    pub(super) async fn renewed_credential(&self, current: Target, connection: Connection) -> (Target, Connection) {
+        let authorization = &self.options.authorization;
+        let has_token_file = matches!(authorization, Authorization::TokenFile(_));
+        if !has_token_file && !current.seed.is_secured() {
+            return pending().await;
+        }
         let mut rejections = 0_u64;
         loop {
-            sleep(TOKEN_POLL_INTERVAL).await;
-            if !connection.has_outdated_token(&current.seed, &current.address, authorization).await {
+            sleep(CREDENTIAL_POLL_INTERVAL).await;
+            let file = if has_token_file
+                && connection.has_outdated_token(&current.seed, &current.address, authorization).await
+            {
+                "token"
+            } else if connection.has_outdated_certificate().await {
+                "certificate"
+            } else {
                 rejections = 0;
                 continue;
-            }
+            };
             match self.probe(&current).await {
                 Ok(renewed) => return (current, renewed),
-                Err(Failure::NotPermitted(reason)) => {
+                Err(reason @ (Failure::NotPermitted(_) | Failure::Tls(_))) => {
                     rejections += 1;
                     // The first attempt may have read the file while it was being written.
                     if rejections == 2 {
                         tracing::warn!(
-                            reason,
-                            "cannot use the changed token file; correct it before the next reconnect"
+                            %reason,
+                            "cannot use the changed {file} file; correct it before the next reconnect"
                         );
                     }
                 }

@@ -74,7 +74,7 @@ impl Link {
             }
             if self.inherited.is_none() && renewed.is_terminated() {
                 let connection = stream.incoming.connection().clone();
-                renewed = search.renewed_token(stream.target.clone(), connection).boxed().fuse();
+                renewed = search.renewed_credential(stream.target.clone(), connection).boxed().fuse();
             }
             let may_move = moving.is_terminated();
             let end = tokio::select! {
@@ -217,7 +217,7 @@ impl Link {
         }
         let message = match reason {
             ChangeReason::Returning => "a preferred endpoint is ready again",
-            ChangeReason::TokenRenewed => "the token file has changed",
+            ChangeReason::TokenRenewed => "the certificate or the token file has changed",
             _ => "a heartbeat is overdue, and another connection reaches the quorum",
         };
         self.suspend(reason, message);
