@@ -592,3 +592,28 @@ tests:
       - { alertname: QuorateLockStuck, eval_time: 10m, exp_alerts: *LockStuck }
       - { alertname: QuorateLockStuck, eval_time: 2h10m, exp_alerts: *LockStuck }
       - { alertname: QuorateLockStuck, eval_time: 2h13m, exp_alerts: [] }
+
+  - name: a warning that lasts, one that ends, and those that have their own alerts
+    interval: 1m
+    input_series:
+      - series: quorate_warning{job="q", instance="a", kind="client_certificate"}
+        values: 1x200
+      - series: quorate_warning{job="q", instance="a", kind="ensemble_list"}
+        values: 1x50 0x150
+      - series: quorate_warning{job="q", instance="a", kind="disk_space"}
+        values: 1x200
+      - series: quorate_warning{job="q", instance="observer", kind="quarantined_data"}
+        values: 1x200
+      - series: quorate_build_info{job="q", instance="observer", member="255"}
+        values: 1x200
+    alert_rule_test:
+      - { alertname: QuorateServerWarning, eval_time: 59m, exp_alerts: [] }
+      - alertname: QuorateServerWarning
+        eval_time: 1h
+        exp_alerts: &ServerWarning
+          - exp_labels: { severity: warning, job: q, instance: a, kind: client_certificate }
+            exp_annotations:
+              summary: >-
+                a of q has had a warning of the kind client_certificate for an hour. Run `quorate check` for the
+                details and the next step.
+      - { alertname: QuorateServerWarning, eval_time: 3h, exp_alerts: *ServerWarning }

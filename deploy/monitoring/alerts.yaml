@@ -218,6 +218,21 @@ groups:
             No observer of {{ $labels.job }} is connected to an ensemble with a leader. Unless the ensemble is down, run
             `quorate status` against an observer, and check its network and --join addresses.
 
+      - alert: QuorateServerWarning
+        # The excluded kinds have alerts of their own, and so does an observer's quarantined data. `lease_wait` needs no action.
+        expr: >-
+          quorate_warning{
+            kind!~"upstream|disk_space|memory|connection_limit|(server|observer)_certificate|unapplied_log|lease_wait|membership_change|redundancy"
+          } == 1
+          unless (quorate_warning{kind="quarantined_data"} and on (job, instance) quorate_build_info{member="255"})
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} of {{ $labels.job }} has had a warning of the kind {{ $labels.kind }} for an hour. Run
+            `quorate check` for the details and the next step.
+
       - alert: QuorateLockStuck
         # The range bridges a leader change. A failed or incomplete check also counts as a problem.
         # With the range and the delay, a problem that lasts just over a minute fires the alert three minutes after it began.

@@ -2,6 +2,7 @@
 
 mod app;
 mod calls;
+mod certificates;
 mod config;
 mod discovery;
 mod fork;

@@ -45,7 +45,8 @@
 //!
 //! A Quorate server warns 30 days before its certificate or one of its CAs expires, or 14 days for a certificate that
 //! it should have renewed itself. It also warns 14 days before the certificate of a connected client or observer
-//! expires, unless that certificate is valid for at most a day. That warning lasts until the client disconnects.
+//! expires, or for the last sixth of its lifetime if that is shorter, unless that certificate is valid for at most a
+//! day. That warning lasts until the connection closes.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -95,6 +95,17 @@ impl Member {
     /// Conditions that do not stop this member from serving, but that an operator may want to act on. The conditions of
     /// the members are not among them.
     fn other_warnings(&self, ensemble: &ensemble::Status, names_clients: bool) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (_, texts) in self.warnings_by_kind(ensemble, names_clients) {
+            warnings.extend(texts);
+        }
+        warnings.dedup_by(|next, previous| next == HIDDEN_WARNINGS && previous == HIDDEN_WARNINGS);
+        warnings
+    }
+
+    /// The same warnings, by their label in `quorate_warning`. Without `names_clients`, the cost does not grow with the
+    /// clients. `QuorateServerWarning` fires for every kind that its rule does not exclude.
+    fn warnings_by_kind(&self, ensemble: &ensemble::Status, names_clients: bool) -> Vec<(&'static str, Vec<String>)> {
         let full = ensemble.members.iter().filter(|member| ensemble.disks_low.contains(&member.id)).map(|member| {
             let free_mib = member.disk_free_bytes.unwrap_or_default() >> 20;
             format!("the disk of member {} is nearly full: {free_mib} MiB are free; free up space", member.id)
@@ -108,12 +119,17 @@ impl Member {
                  unused connections, or raise the open file limit if it is low"
             )
         });
-        let ends = self.security.as_ref().and_then(|security| security.warning());
-        let mut of_clients = self.security.as_ref().map(|security| security.client_warnings()).unwrap_or_default();
-        of_clients.extend(self.gateway.warnings.lock().values().cloned());
-        if !names_clients && !of_clients.is_empty() {
-            of_clients = vec![HIDDEN_WARNINGS.into()];
-        }
+        let security = self.security.as_deref();
+        let private = |texts: &mut dyn Iterator<Item = &String>| {
+            if names_clients {
+                texts.cloned().collect()
+            } else {
+                Vec::from_iter(texts.next().map(|_| HIDDEN_WARNINGS.to_owned()))
+            }
+        };
+        let of_clients = private(&mut security.map(Security::client_warnings).iter().flatten());
+        let of_observers = private(&mut security.map(Security::observer_warnings).iter().flatten());
+        let of_gateway = private(&mut self.gateway.warnings.lock().values());
         let kept = self.ensemble.quarantine_dir().map(|kept| {
             let kept = kept.display();
             format!(
@@ -144,22 +160,26 @@ impl Member {
              run out; no action is needed"
                 .into()
         });
-        alone
-            .into_iter()
-            .chain(self.ensemble.slowness())
-            .chain(scarce)
-            .chain(full)
-            .chain(self.ensemble.memory().warning().map(|warning| warning.to_string()))
-            .chain(crowded)
-            .chain(ends)
-            .chain(kept)
-            .chain(unapplied)
-            .chain(lease_wait)
-            .chain(of_clients)
-            // The flags are compared with the desired membership, which a pending change has not reached yet.
-            .chain(self.ensemble.unfinished_change(ensemble).or_else(|| self.ensemble.outdated_list()))
-            .chain(self.ensemble.lost_redundancy(ensemble))
-            .collect()
+        let change = self.ensemble.unfinished_change(ensemble);
+        // The flags are compared with the desired membership, which a pending change has not reached yet.
+        let list = self.ensemble.outdated_list().filter(|_| change.is_none());
+        vec![
+            ("upstream", Vec::from_iter(alone)),
+            ("slowness", self.ensemble.slowness()),
+            ("disk_space", scarce.into_iter().chain(full).collect()),
+            ("memory", Vec::from_iter(self.ensemble.memory().warning().map(|warning| warning.to_string()))),
+            ("connection_limit", crowded.collect()),
+            ("server_certificate", Vec::from_iter(security.and_then(Security::warning))),
+            ("quarantined_data", Vec::from_iter(kept)),
+            ("unapplied_log", Vec::from_iter(unapplied)),
+            ("lease_wait", Vec::from_iter(lease_wait)),
+            ("client_certificate", of_clients),
+            ("observer_certificate", of_observers),
+            ("gateway", of_gateway),
+            ("membership_change", Vec::from_iter(change)),
+            ("ensemble_list", Vec::from_iter(list)),
+            ("redundancy", Vec::from_iter(self.ensemble.lost_redundancy(ensemble))),
+        ]
     }
 
     /// The reasons why this member cannot serve clients.
@@ -283,7 +303,9 @@ impl StatusSource for Member {
             (tree.zxid().0, client_sessions(tree) as u64, tree.node_count() as u64, tree.node_bytes(), ephemerals)
         });
         let memory = self.ensemble.memory();
+        let warnings = self.warnings_by_kind(&ensemble, false);
         Levels {
+            warnings: warnings.into_iter().map(|(kind, texts)| (kind, !texts.is_empty())).collect(),
             quorum: (self.id != MemberId::OBSERVER).then(|| QuorumLevels {
                 voters: ensemble.voters as u64,
                 tolerated_failures: ensemble.may_fail.unwrap_or_default() as u64,

@@ -12,10 +12,18 @@ use quorate_tls::Certificate;
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Shorter than for a server's own certificate, because automatic renewals commonly happen 30 days before the expiry.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 3_600);
+/// A short-lived certificate causes a warning only in the last sixth of its lifetime. Automatic renewals commonly happen
+/// with a third or a fifth left.
+const WARNING_DIVISOR: u32 = 6;
 const WARNINGS_MAX: usize = 10;
 
-/// The expiry and the subject.
-type Key = (SystemTime, String);
+/// A certificate, ordered by the start of its warning.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    warn_from: SystemTime,
+    valid_until: SystemTime,
+    name: String,
+}
 
 /// The number of open connections for each certificate. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -34,21 +42,22 @@ impl ClientCertificates {
             return None;
         }
         let name = if certificate.subject.is_empty() { certificate.names() } else { certificate.subject.clone() };
-        let key = (certificate.valid_until, name);
+        let valid_until = certificate.valid_until;
+        let key = Key { warn_from: valid_until - WARN_BEFORE.min(lifetime / WARNING_DIVISOR), valid_until, name };
         *self.0.lock().entry(key.clone()).or_default() += 1;
         Some(InUse(self.clone(), key))
     }
 
-    /// Warns of the certificates that expire first.
+    /// Warns of the certificates whose renewal has been overdue for the longest time.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let soon = (SystemTime::now() + WARN_BEFORE, String::new());
-        let warning = |((until, name), _): (&Key, _)| {
-            let until = humantime::format_rfc3339_seconds(*until);
+        let now = SystemTime::now();
+        let warning = |Key { valid_until, name, .. }: &Key| {
+            let until = humantime::format_rfc3339_seconds(*valid_until);
             format!(
                 "the certificate {name:.100} of a connected client expires at {until}; renew it before it reconnects"
             )
         };
-        self.0.lock().range(..soon).take(WARNINGS_MAX).map(warning).collect()
+        self.0.lock().keys().take_while(|key| key.warn_from <= now).take(WARNINGS_MAX).map(warning).collect()
     }
 }
 
@@ -73,12 +82,19 @@ mod tests {
     fn warns_while_a_client_with_an_expiring_certificate_is_connected() {
         let authority = Authority::new("Acme").unwrap();
         let certificates = ClientCertificates::default();
-        let connect = |name: &str, lasts| {
-            let request = Request { name: name.into(), hosts: Vec::new(), member: None, lasts };
-            certificates.track(&Certificate::read(&authority.issue(&request).unwrap().chain[0]).unwrap())
+        let connect = |name: &str, lifetime, left| {
+            let request = Request { name: name.into(), hosts: Vec::new(), member: None, lasts: left };
+            let mut certificate = Certificate::read(&authority.issue(&request).unwrap().chain[0]).unwrap();
+            certificate.valid_from = certificate.valid_until - lifetime;
+            certificates.track(&certificate)
         };
-        let _others = [connect("valid", DAY * 20), connect("hourly", DAY / 24), connect("quorate member 255", DAY * 2)];
-        let billing = connect("billing", DAY * 13);
+        let _others = [
+            connect("yearly", DAY * 365, DAY * 15),
+            connect("short-lived", DAY * 3, DAY),
+            connect("hourly", DAY / 24, DAY / 240),
+            connect("quorate member 255", DAY * 30, DAY * 2),
+        ];
+        let billing = connect("billing", DAY * 365, DAY * 13);
 
         let warnings = certificates.warnings();
         assert!(matches!(&warnings[..], [only] if only.contains("CN=billing")), "{warnings:?}");

@@ -94,6 +94,8 @@ pub(crate) struct Security {
     peers_use_tls: bool,
     handshakes: Arc<HandshakeThreads>,
     in_use: ClientCertificates,
+    /// Separate, because an observer keeps its connection after a renewal, and exports its certificate's expiry itself.
+    of_observers: ClientCertificates,
 }
 
 /// The TLS settings for connections to other members.
@@ -186,6 +188,7 @@ impl Security {
             peers_use_tls: !tls.plaintext_peers,
             handshakes,
             in_use: ClientCertificates::default(),
+            of_observers: ClientCertificates::default(),
         })))
     }
 
@@ -249,7 +252,7 @@ impl Security {
     pub(crate) fn feed_listener(&self) -> ListenerTls {
         let plain = if self.peers_plain { PlaintextFrom::Everywhere } else { PlaintextFrom::Nowhere };
         let acceptor = Acceptor::new(self.peers.clone(), Clients::HaveCertificates, &[PEERS]).for_members();
-        self.accepting(acceptor, plain)
+        ListenerTls { certificates: Some(self.of_observers.clone()), ..self.accepting(acceptor, plain) }
     }
 
     /// The certificates for client connections.
@@ -289,7 +292,8 @@ impl Security {
                 }
             }
             metrics.reload_failing(sets.iter().any(|(_, certificates)| certificates.is_reload_failing()));
-            let warnings: Vec<_> = self.warning().into_iter().chain(self.client_warnings()).collect();
+            let warnings: Vec<_> =
+                self.warning().into_iter().chain(self.client_warnings()).chain(self.observer_warnings()).collect();
             if !warnings.is_empty() && expiry_warning.is_due() {
                 warnings.iter().for_each(|warning| warn!("{warning}"));
             }
@@ -313,6 +317,11 @@ impl Security {
     /// The warnings about the certificates of connected clients, which name those clients.
     pub(crate) fn client_warnings(&self) -> Vec<String> {
         self.in_use.warnings()
+    }
+
+    /// The same for connected observers.
+    pub(crate) fn observer_warnings(&self) -> Vec<String> {
+        self.of_observers.warnings()
     }
 
     /// A warning if a certificate has expired or expires soon.

@@ -90,6 +90,8 @@ pub(crate) struct Levels {
     pub(crate) data_dir: String,
     /// `None` on an observer.
     pub(crate) quorum: Option<QuorumLevels>,
+    /// Every kind of warning, and whether the server has one now.
+    pub(crate) warnings: Vec<(&'static str, bool)>,
 }
 
 /// The state of the voters, as one member sees it.
@@ -502,6 +504,10 @@ impl Levels {
         let znodes = gauge(meter, "quorate_znodes", "Nodes in the tree, by kind.");
         znodes.record(self.znodes.saturating_sub(self.ephemerals), &[KeyValue::new("kind", "lasting")]);
         znodes.record(self.ephemerals, &[KeyValue::new("kind", "ephemeral")]);
+        let warning = gauge(meter, "quorate_warning", "1 while this server has a warning of this kind, otherwise 0.");
+        for &(kind, is_present) in &self.warnings {
+            warning.record(is_present.into(), &[KeyValue::new("kind", kind)]);
+        }
         if let Some(QuorumLevels { voters, tolerated_failures, change_pending }) = self.quorum {
             set("quorate_voters", "Voting members of the ensemble.", voters);
             set(

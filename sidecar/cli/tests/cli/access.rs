@@ -7,6 +7,7 @@ use std::{
     process::Command,
 };
 
+use quorate_testkit::certificates::{DAY, TestCa};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -44,9 +45,8 @@ struct Teams {
 impl Teams {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        for line in ["tls init", "tls issue operator", "tls issue zebra --days 3"] {
-            assert_eq!(run(quorate(line.split(' ')).current_dir(&dir)).code, Some(0), "{line}");
-        }
+        TestCa::create(dir.path()).issue("zebra", DAY * 365, DAY * 3);
+        assert_eq!(run(quorate(["tls", "issue", "operator"]).current_dir(&dir)).code, Some(0));
         let [client, admin, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
         let services = dir.path().join("services");
         fs::create_dir(&services).unwrap();

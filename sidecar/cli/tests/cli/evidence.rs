@@ -7,6 +7,7 @@ use std::{
 };
 
 use quorate_recipes::{HolderInfo, Mutex, RwLock, Semaphore};
+use quorate_testkit::certificates::{DAY, TestCa};
 use serde_json::{Value, json};
 
 use crate::{
@@ -188,9 +189,8 @@ fn certificates_and_the_observer_of_a_client_are_named() {
         command.current_dir(dir.path());
         command
     };
-    for line in
-        ["init", "init --dir other", "issue operator", "issue billing --days 3", "issue edge --observer --days 3"]
-    {
+    TestCa::create(dir.path()).issue("billing", DAY * 365, DAY * 3);
+    for line in ["init --dir other", "issue operator", "issue edge --observer --days 3"] {
         assert_eq!(run(&mut here(&format!("tls {line}"))).code, Some(0), "{line}");
     }
     assert_eq!(run(&mut here("tls issue stranger --authority other/authority.pem")).code, Some(0));

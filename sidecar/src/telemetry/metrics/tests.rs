@@ -150,6 +150,7 @@ fn documented_metrics_match_the_served_metrics() {
         tree_budget_bytes: Some(1),
         memory_limit_bytes: Some(1),
         quorum: Some(QuorumLevels::default()),
+        warnings: vec![("gateway", false)],
         ..Levels::default()
     });
 
