@@ -1290,3 +1290,26 @@ async fn error_of_a_balancer_says_that_its_view_is_stale() {
 
     eventually("the stale view", async || is_stale(None) && is_stale(Some(Target::leader("relay")))).await;
 }
+
+#[quorate_testkit::test]
+async fn service_whose_instances_have_died_stays_listed_until_its_node_is_deleted() {
+    let builder = TestEnsemble::builder().members(1).settings(|config| config.reap_period = Duration::from_secs(1));
+    let ensemble = builder.start().await.unwrap();
+    let operator = client(&ensemble).await;
+    // The second round follows a prune.
+    for _ in 0..2 {
+        let host = client(&ensemble).await;
+        host.create("/unrelated/node").ephemeral().parents().await.unwrap();
+        let _registration = Registry::spring(&host).register(payments("a", 80)).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        host.abandon();
+        eventually("the leader reaps", async || operator.exists("/unrelated").await.unwrap().is_none()).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        let services = Discovery::spring(&operator).watch_readable_services().await.unwrap().services().1;
+        assert!(matches!(&services[..], [ServiceSummary { name, instances: 0, .. }] if name == "payments"));
+        // The version counts deregistrations.
+        operator.delete("/services/payments").version(0).await.unwrap();
+    }
+}

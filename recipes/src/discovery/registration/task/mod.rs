@@ -34,6 +34,7 @@ use crate::{
         instance::{json, key},
     },
     error_class::{is_denied, is_invalid, is_outage},
+    paths::parent,
     session::next_change,
 };
 
@@ -72,6 +73,8 @@ pub(super) struct Task {
     delays: Delays,
     /// Whether the node was just created, which makes earlier watch events obsolete.
     was_created: bool,
+    /// The creation zxid of the instance's node for which the service's node was last kept.
+    service_kept_for: Option<u64>,
 }
 
 /// A create request that is in flight or whose response was lost.
@@ -149,6 +152,7 @@ impl Task {
             written_at: None,
             delays: RetryPolicy::background().delays(),
             was_created: false,
+            service_kept_for: None,
         }
     }
 
@@ -210,6 +214,7 @@ impl Task {
                 // A new watch reports the current state, even if the node is absent again.
                 node = client.watch(&path).data();
             }
+            self.keep_service().await;
             tokio::select! {
                 biased;
                 // This task holds the sender.
@@ -240,6 +245,22 @@ impl Task {
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
             }
         }
+    }
+
+    /// Stops the leader from reaping the service's node, so that `quorate check` reports a service whose instances have
+    /// all died. An attempt to create an implicit parent does that without changing it or triggering a watch.
+    async fn keep_service(&mut self) {
+        let czxid = self.own.as_ref().map(|own| own.czxid);
+        if czxid.is_none() || czxid == self.service_kept_for {
+            return;
+        }
+        match self.client.create(parent(&self.path)).await {
+            Ok(_) | Err(Error::NodeExists { .. }) => {}
+            // The reconnect wakes this task.
+            Err(error) if is_outage(&error) => return,
+            Err(error) => tracing::debug!(path = %self.path, %error, "failed to keep the service's node"),
+        }
+        self.service_kept_for = czxid;
     }
 
     fn observe(&mut self, node: Option<Node>) {

@@ -1,6 +1,6 @@
 //! `quorate service prune`: deletes what retired services and instances have left behind.
 //!
-//! The node of a service stays in the tree after its last instance has deregistered, so that `quorate check` can warn of
+//! The node of a service stays in the tree after its last instance has gone, so that `quorate check` can warn of
 //! it. The override of an instance that has left stays too.
 
 use std::time::Duration;
