@@ -126,6 +126,7 @@ def check() -> None:
     check_clients()
     check_lock_ttl()
     check_lock_warnings()
+    check_notes_name_what_is_off()
     check_backup_identity()
     check_trusted_clock()
     check_older_kubernetes()
@@ -290,6 +291,18 @@ def check_lock_warnings() -> None:
         notes = printed.partition("\nNOTES:\n")[2]
         assert [warning for warning in [loss, long_ttl] if warning in notes] == expected, values
     say("the notes warn if an upgrade loses HTTP locks")
+
+
+def check_notes_name_what_is_off() -> None:
+    monitoring, backups, policy = "Monitoring is off", "Backups are off", "The access policy is off"
+    for values, expected in {
+        "backup.enabled=false": [monitoring, backups, policy],
+        "backup.enabled=true,backup.claimName=backups": [monitoring, policy],
+        "monitoring.enabled=true": [backups, policy],
+    }.items():
+        notes = output(BIN / "helm", "install", "quorate", CHART, "--dry-run=client", f"--set={values}").partition("\nNOTES:\n")[2]
+        assert [note for note in [monitoring, backups, policy] if note in notes] == expected, values
+    say("the notes say which of monitoring, backups and the access policy are off")
 
 
 def check_backup_identity() -> None:
