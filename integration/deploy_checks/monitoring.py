@@ -31,8 +31,9 @@ def check_metrics(exported: str) -> None:
 def check_rules() -> None:
     monitoring = DEPLOY / "monitoring"
     say("the expressions of rules and panels")
-    output(PROMTOOL, "check", "rules", monitoring / "alerts.yaml")
-    output(PROMTOOL, "test", "rules", monitoring / "alerts.test.yaml")
+    for name in ["alerts", "service-alerts"]:
+        output(PROMTOOL, "check", "rules", monitoring / f"{name}.yaml")
+        output(PROMTOOL, "test", "rules", monitoring / f"{name}.test.yaml")
     with tempfile.NamedTemporaryFile("w", suffix=".json") as panels:
         rules = [{"record": f"panel:{at}", "expr": expression.replace("$__rate_interval", "1m")}
                  for at, expression in enumerate(dashboard_expressions())]

@@ -1,0 +1,41 @@
+# promtool test rules service-alerts.test.yaml
+rule_files: [service-alerts.yaml]
+evaluation_interval: 30s
+
+tests:
+  - name: each incident raises its alert
+    interval: 1m
+    input_series:
+      - series: quorate_connected{job="orders", instance="a"}
+        values: 1 0x60
+      - series: quorate_task_unhealthy{job="orders", instance="a", kind="leader", name="relay"}
+        values: 0 1x60
+      - series: quorate_job_skipped_total{job="orders", instance="a", name="report"}
+        values: 0+1x60
+      - series: quorate_task_runs_total{job="orders", instance="a", kind="lock", name="export", outcome="lost"}
+        values: 0x35 1x25
+      - series: quorate_lock_lost_total{job="orders", instance="a", recipe="lock", reason="session_expired"}
+        values: 0x35 1x25
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="QuorateServiceDisconnected"}', value: 1 }
+          - { labels: '{alertname="QuorateTaskUnhealthy"}', value: 1 }
+          - { labels: '{alertname="QuorateJobSkipsRuns"}', value: 1 }
+          - { labels: '{alertname="QuorateLockedWorkInterrupted"}', value: 1 }
+          - { labels: '{alertname="QuorateLockLost"}', value: 1 }
+
+  - name: a reconnect, a deployment that skips due times for ten minutes, and work that returns errors raise none
+    interval: 30s
+    input_series:
+      - series: quorate_connected{job="orders", instance="a"}
+        values: 1x10 0 1x200
+      - series: quorate_job_skipped_total{job="orders", instance="a", name="report"}
+        values: 0+1x20 20x200
+      - series: quorate_task_runs_total{job="orders", instance="a", kind="lock", name="export", outcome="failed"}
+        values: 0+1x200
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[90m])
+        eval_time: 90m
+        exp_samples: []

@@ -1,0 +1,53 @@
+# Alerts on the metrics of Rust services. Load them into the Prometheus that scrapes the services' /metrics, with one
+# job per service. A replica that is cut off cannot report to the ensemble, so alerts.yaml does not cover it.
+groups:
+  - name: quorate-services
+    rules:
+      - alert: QuorateServiceDisconnected
+        expr: quorate_connected == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} of {{ $labels.job }} is not connected to its ensemble, so it runs no jobs or leader
+            tasks, and its settings are stale. See its log, and check its network and credentials.
+
+      - alert: QuorateTaskUnhealthy
+        expr: quorate_task_unhealthy == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The {{ $labels.kind }} task {{ $labels.name }} is unhealthy on {{ $labels.instance }} of {{ $labels.job }}.
+            See its log for the cause.
+
+      - alert: QuorateJobSkipsRuns
+        # A frequent job can skip a due time during a deployment, so the delay outlasts one.
+        expr: sum by (job, name) (increase(quorate_job_skipped_total[10m])) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The job {{ $labels.name }} of {{ $labels.job }} keeps skipping due times. See `quorate job show` for the
+            duration of its runs, and shorten them or schedule it less often.
+
+      - alert: QuorateLockedWorkInterrupted
+        expr: increase(quorate_task_runs_total{kind="lock",outcome!="succeeded",outcome!="failed"}[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Work under the lock {{ $labels.name }} was interrupted ({{ $labels.outcome }}) on {{ $labels.instance }} of
+            {{ $labels.job }}. See its log, and check whether the work is incomplete.
+
+      - alert: QuorateLockLost
+        expr: increase(quorate_lock_lost_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} of {{ $labels.job }} lost a lock or leadership ({{ $labels.reason }}). See its log,
+            and check for pauses of the process and for network problems.
