@@ -19,17 +19,25 @@ from .containers import enter
 from .hosts import Hosts, documented
 from .prometheus import MEMBERS, OBSERVERS, SPEEDUP, Prometheus
 from .tools import output, say
+from .workers import DAY, HOUR, Workers
 
 FEED = "--feed-addr 0.0.0.0:7501"
 # The hosts 1 to 6 are the manual's members.
 OLD_OBSERVER, NEW_OBSERVER, EXPIRING_OBSERVER, UNADDED_MEMBER = 7, 8, 9, 10
+WORKERS, CUT_OFF_WORKER = 11, 12
 NO_FAULT, FAULT = 0, 5
+# A busy test machine really does slow the servers down.
+NOT_SLOWNESS = 'kind!="slowness"'
+EVERY_SECOND = {"every": "1s"}
+UNSCHEDULED = {"cron": "-"}
 
 
 class Scenario:
     def __init__(self, hosts: Hosts) -> None:
         self.hosts = hosts
         self.prometheus = Prometheus(hosts.directory)
+        self.workers = Workers(hosts, self.prometheus)
+        self.nightly_due = 0.0
         self.members: list[int] = []
         self.failures: list[str] = []
         self.expected_alerts: set[str] = set()
@@ -49,7 +57,7 @@ class Scenario:
         self.expect(f"{name} fires {selector}".strip(), lambda: self.prometheus.query(alert), within)
 
     def expect_no_other_alert(self, during: str) -> None:
-        others = [alert for alert in self.prometheus.fired() if alert["alertname"] not in self.expected_alerts]
+        others = [alert for alert in self.prometheus.fired(NOT_SLOWNESS) if alert["alertname"] not in self.expected_alerts]
         self.expect(f"no unexpected alert fired during {during}", lambda: not others, 0, lambda: others)
 
     def expect_check(self, situation: str, code: int, mentions: str = "", through: list[int] | None = None) -> None:
@@ -114,6 +122,22 @@ def deploy(scenario: Scenario) -> None:
     scenario.expect_check("after the deployment", NO_FAULT)
 
 
+def deploy_workers(scenario: Scenario) -> None:
+    """Pauses one job, and rolls out another, whose certificate of three days is renewed just before it would cause a warning."""
+    workers = scenario.workers
+    workers.start("paused", WORKERS, EVERY_SECOND)
+    scenario.hosts.run("quorate job pause paused/report")
+
+    workers.issue("frequent", 3 * DAY, DAY)
+    replicas = [workers.start("frequent", WORKERS, EVERY_SECOND) for _ in range(2)]
+    workers.issue("frequent", 3 * DAY, 12 * HOUR + 90)
+    for old in list(replicas):
+        replicas.append(workers.start("frequent", WORKERS, EVERY_SECOND))
+        workers.stop(old)
+    scenario.expect("the new replicas run the job", lambda: sum(map(workers.runs, replicas[2:])) >= 3, 20)
+    workers.issue("frequent", 3 * DAY, 3 * DAY)
+
+
 def restart_members(scenario: Scenario) -> None:
     """Restarts the leader whenever possible, which causes the most leader changes."""
     remaining = list(scenario.members)
@@ -159,8 +183,11 @@ def change_members(scenario: Scenario) -> None:
 
 
 def finish_routine(scenario: Scenario) -> None:
-    scenario.expect("no alert is pending", lambda: not scenario.prometheus.query("ALERTS"), 20, lambda: scenario.prometheus.query("ALERTS"))
+    alerts = f"ALERTS{{{NOT_SLOWNESS}}}"
+    scenario.expect("no alert is pending", lambda: not scenario.prometheus.query(alerts), 20, lambda: scenario.prometheus.query(alerts))
     scenario.expect_no_other_alert("the routine operations")
+    warned = scenario.prometheus.query('max_over_time(quorate_warning{kind="client_certificate"}[1h]) == 1')
+    scenario.expect("the certificates of three days caused no warning", lambda: not warned, 0, lambda: warned)
     scenario.expect_check("after the routine operations", NO_FAULT)
 
 
@@ -173,6 +200,57 @@ def start_expiring_observer(scenario: Scenario) -> None:
     scenario.scrape(OBSERVERS, [NEW_OBSERVER, EXPIRING_OBSERVER])
     scenario.expected_alerts.add("QuorateCertificateExpires")
     hosts.wait_ready(EXPIRING_OBSERVER)
+
+
+def daily(due: float) -> dict[str, str]:
+    return {"cron": time.strftime("%S %M %H * * *", time.gmtime(due))}
+
+
+def break_workers(scenario: Scenario) -> None:
+    """`expect_worker_alerts` waits for the alerts that take longer."""
+    workers = scenario.workers
+    workers.issue("expiring", 365 * DAY, 5 * DAY)
+    workers.start("expiring", WORKERS, UNSCHEDULED)
+    scenario.expect_check("a client's certificate expires", NO_FAULT, "CN=expiring")
+
+    workers.kill(workers.start("dead", WORKERS, UNSCHEDULED))
+
+    scenario.nightly_due = time.time() + 25
+    workers.stop(workers.start("nightly", WORKERS, daily(scenario.nightly_due)))
+    assert time.time() < scenario.nightly_due, "the replica of the daily job stopped too late"
+
+    isolated = workers.start("isolated", CUT_OFF_WORKER, UNSCHEDULED)
+    workers.cut_off(isolated, scenario.members)
+    scenario.expect_alert("QuorateServiceDisconnected", 'job="isolated"')
+    workers.kill(isolated)
+    scenario.expected_alerts.add("QuorateServerWarning")
+
+
+def expect_worker_alerts(scenario: Scenario) -> None:
+    # A due time is missed after a minute. By then, the leader has also reaped the unused parents.
+    time.sleep(max(0, scenario.nightly_due + 65 - time.time()))
+    scenario.workers.start("nightly", WORKERS, daily(scenario.nightly_due))
+    scenario.expect_alert("QuorateApplicationProblem", 'area="jobs"', within=100)
+    scenario.expect_check("a daily run was missed", NO_FAULT, "nightly/report")
+    scenario.expect_alert("QuorateServerWarning", 'kind="client_certificate"', within=180)
+    scenario.expect_alert("QuorateApplicationProblem", 'area="services"')
+    scenario.expect_check("a service has died", NO_FAULT, "service dead has no healthy instance")
+    # They are `orders`, `dead` and `isolated`.
+    services = 'quorate_check_problems{area="services"} == 3'
+    scenario.expect("the alert counts every service", lambda: scenario.prometheus.query(services), 40)
+
+    report = scenario.hosts.attempt("quorate check").stdout
+    scenario.expect("the healthy workers cause no warning", lambda: not re.search("paused|frequent", report), 0, lambda: report)
+    scenario.workers.issue("expiring", 365 * DAY, 365 * DAY)
+    warning = 'ALERTS{alertname="QuorateServerWarning",kind="client_certificate"}'
+    scenario.expect("the renewal ends the alert", lambda: not scenario.prometheus.query(warning), 30)
+    others = scenario.prometheus.fired(f'alertname="QuorateServerWarning",kind!="client_certificate",{NOT_SLOWNESS}')
+    others += scenario.prometheus.fired('job=~"paused|frequent|expiring"')
+    scenario.expect("no other server warning or worker raised an alert", lambda: not others, 0, lambda: others)
+    scenario.expect_no_other_alert("the incidents of workers")
+    # The remaining incidents would raise the alerts of every service.
+    for replica in list(scenario.workers.running):
+        scenario.workers.kill(replica)
 
 
 def provoke_warnings(scenario: Scenario) -> None:
@@ -260,11 +338,12 @@ def lose_quorum(scenario: Scenario) -> None:
 
 
 def main(binary: Path) -> None:
-    routine = [deploy, restart_members, replace_observer, change_members, finish_routine]
-    incidents = [start_expiring_observer, provoke_warnings, fill_tree, kill_member, pause_leaders, lose_quorum]
+    routine = [deploy, deploy_workers, restart_members, replace_observer, change_members, finish_routine]
+    incidents = [start_expiring_observer, break_workers, provoke_warnings, expect_worker_alerts]
+    incidents += [fill_tree, kill_member, pause_leaders, lose_quorum]
     say(f"the durations and ranges of the rules are divided by {SPEEDUP}")
     directory = Path(tempfile.mkdtemp())
-    hosts = Hosts(binary, directory, UNADDED_MEMBER)
+    hosts = Hosts(binary, directory, CUT_OFF_WORKER)
     try:
         scenario = Scenario(hosts)
         for step in routine + incidents:

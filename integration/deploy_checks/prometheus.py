@@ -15,14 +15,15 @@ SPEEDUP = 20
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 MEMBERS = "quorate"
 OBSERVERS = "quorate-observers"
+RULE_FILES = ["alerts.yaml", "service-alerts.yaml"]
 
 
 def shorten(text: str) -> str:
     return re.sub(r"\b(\d+)([smhd])\b", lambda match: f"{int(match[1]) * SECONDS[match[2]] * 1000 // SPEEDUP}ms", text)
 
 
-def scaled_rules() -> Document:
-    rules: Document = yaml.safe_load((DEPLOY / "monitoring/alerts.yaml").read_text())
+def scaled_rules(name: str) -> Document:
+    rules: Document = yaml.safe_load((DEPLOY / "monitoring" / name).read_text())
     for group in rules["groups"]:
         for rule in group["rules"]:
             rule.update({key: shorten(rule[key]) for key in ["expr", "for"] if key in rule})
@@ -42,10 +43,12 @@ class Prometheus:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         jobs = [documented_job(DEPLOY / "README.md", MEMBERS), documented_job(ROOT / "docs/operations/observers.md", OBSERVERS)]
+        jobs.append({"job_name": "services", "file_sd_configs": [{"files": ["services.json"], "refresh_interval": "1s"}]})
         intervals = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
-        config = {"global": intervals, "rule_files": ["alerts.yaml"], "scrape_configs": jobs}
+        config = {"global": intervals, "rule_files": RULE_FILES, "scrape_configs": jobs}
         (directory / "prometheus.yml").write_text(json.dumps(config))
-        (directory / "alerts.yaml").write_text(json.dumps(scaled_rules()))
+        for name in RULE_FILES:
+            (directory / name).write_text(json.dumps(scaled_rules(name)))
         self.command = [
             str(PEERS / "prometheus/prometheus"),
             f"--config.file={directory}/prometheus.yml",
@@ -55,8 +58,15 @@ class Prometheus:
         ]
 
     def set_targets(self, job: str, addresses: list[str]) -> None:
+        self.write_targets(job, [{"targets": [f"{address}:7301" for address in addresses]}])
+
+    def set_services(self, services: dict[str, str]) -> None:
+        """Scrapes each address as a replica of its service."""
+        self.write_targets("services", [{"targets": [address], "labels": {"job": service}} for address, service in services.items()])
+
+    def write_targets(self, job: str, groups: list[Document]) -> None:
         draft = self.directory / "targets.new"
-        draft.write_text(json.dumps([{"targets": [f"{address}:7301" for address in addresses]}]))
+        draft.write_text(json.dumps(groups))
         draft.replace(self.directory / f"{job}.json")
 
     def query(self, expression: str) -> list[dict[str, str]]:
