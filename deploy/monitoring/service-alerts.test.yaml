@@ -26,13 +26,15 @@ tests:
           - { labels: '{alertname="QuorateLockedWorkInterrupted"}', value: 1 }
           - { labels: '{alertname="QuorateLockLost"}', value: 1 }
 
-  - name: a reconnect, a deployment that skips due times for ten minutes, and work that returns errors raise none
+  - name: a reconnect, a deployment in which a frequent job skips due times, and work that returns errors raise none
     interval: 30s
     input_series:
       - series: quorate_connected{job="orders", instance="a"}
         values: 1x10 0 1x200
       - series: quorate_job_skipped_total{job="orders", instance="a", name="report"}
         values: 0+1x20 20x200
+      - series: quorate_task_runs_total{job="orders", instance="a", kind="job", name="report", outcome="succeeded"}
+        values: 0+29x200
       - series: quorate_task_runs_total{job="orders", instance="a", kind="lock", name="export", outcome="failed"}
         values: 0+1x200
     promql_expr_test:

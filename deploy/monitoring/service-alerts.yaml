@@ -24,15 +24,18 @@ groups:
             See its log for the cause.
 
       - alert: QuorateJobSkipsRuns
-        # A frequent job can skip a due time during a deployment, so the delay outlasts one.
-        expr: sum by (job, name) (increase(quorate_job_skipped_total[10m])) > 0
-        for: 30m
+        # A frequent job skips a few due times in a deployment or a leader change, so a fifth of them must be skipped.
+        expr: >-
+          sum by (job, name) (increase(quorate_job_skipped_total[1h])) > 0
+          unless sum by (job, name) (increase(quorate_task_runs_total{kind="job"}[1h]))
+            > 4 * sum by (job, name) (increase(quorate_job_skipped_total[1h]))
+        for: 15m
         labels:
           severity: warning
         annotations:
           summary: >-
-            The job {{ $labels.name }} of {{ $labels.job }} keeps skipping due times. See `quorate job show` for the
-            duration of its runs, and shorten them or schedule it less often.
+            The job {{ $labels.name }} of {{ $labels.job }} skips due times. See `quorate job show` for whether its
+            runs last longer than its interval, or no replica was ready.
 
       - alert: QuorateLockedWorkInterrupted
         expr: increase(quorate_task_runs_total{kind="lock",outcome!="succeeded",outcome!="failed"}[10m]) > 0

@@ -223,7 +223,7 @@ def break_workers(scenario: Scenario) -> None:
     workers.cut_off(isolated, scenario.members)
     scenario.expect_alert("QuorateServiceDisconnected", 'job="isolated"')
     workers.kill(isolated)
-    scenario.expected_alerts.add("QuorateServerWarning")
+    scenario.expected_alerts.update(["QuorateServerWarning", "QuorateJobSkipsRuns"])
 
 
 def expect_worker_alerts(scenario: Scenario) -> None:
@@ -231,7 +231,7 @@ def expect_worker_alerts(scenario: Scenario) -> None:
     time.sleep(max(0, scenario.nightly_due + 65 - time.time()))
     scenario.workers.start("nightly", WORKERS, daily(scenario.nightly_due))
     scenario.expect_alert("QuorateApplicationProblem", 'area="jobs"', within=100)
-    scenario.expect_check("a daily run was missed", NO_FAULT, "nightly/report")
+    scenario.expect_check("a daily run was missed", NO_FAULT, "nightly/report missed its run")
     scenario.expect_alert("QuorateServerWarning", 'kind="client_certificate"', within=180)
     scenario.expect_alert("QuorateApplicationProblem", 'area="services"')
     scenario.expect_check("a service has died", NO_FAULT, "service dead has no healthy instance")
