@@ -11,10 +11,10 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::runtime::{self, Builder, EnterGuard, Handle, Runtime};
+use tokio::runtime::{self, EnterGuard, Handle, Runtime};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::may_block::MayBlock;
+use super::may_block::{MayBlock, runtime_builder};
 
 /// The `App`s that use one client.
 #[derive(Debug, Default)]
@@ -120,9 +120,8 @@ impl Placement {
 }
 
 fn start_runtime() -> Option<Runtime> {
-    // `MayBlock` keeps one worker free.
-    let workers = available_parallelism().map_or(1, usize::from) + 1;
-    let started = Builder::new_multi_thread().worker_threads(workers).thread_name("quorate-work").enable_all().build();
+    let cores = available_parallelism().map_or(1, usize::from);
+    let started = runtime_builder(cores).thread_name("quorate-work").build();
     if let Err(error) = &started {
         tracing::warn!(%error, "failed to start a runtime for work under locks and roles; it stops with its caller's runtime");
     }

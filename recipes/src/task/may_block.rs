@@ -4,6 +4,7 @@
 //! only for a poll that would occupy the runtime's last free worker.
 
 use std::{
+    cell::Cell,
     pin::Pin,
     sync::atomic::{AtomicUsize, Ordering},
     task::{Context, Poll},
@@ -11,12 +12,24 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use tokio::{
-    runtime::{Handle, RuntimeFlavor},
+    runtime::{Builder, Handle, RuntimeFlavor},
     task::block_in_place,
 };
 
 /// The workers that are polling a [`MayBlock`]. Counting those of all runtimes together can only leave more of them free.
 static OCCUPIED: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// Whether this worker has been idle since it last polled a [`MayBlock`].
+    static WAS_IDLE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Configures a runtime that polls `parallelism` [`MayBlock`]s at a time without starting further threads.
+pub(super) fn runtime_builder(parallelism: usize) -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(parallelism + 1).on_thread_unpark(|| WAS_IDLE.set(true)).enable_all();
+    builder
+}
 
 /// A future that leaves a worker of its runtime free while it is polled.
 pub(super) struct MayBlock<'a, T> {
@@ -41,7 +54,7 @@ impl<T> Future for MayBlock<'_, T> {
         }
         // Only one idle worker waits for timers and sockets, and that may have been this one. When a task reschedules
         // itself, Tokio wakes another worker, which takes over.
-        if !self.has_yielded {
+        if WAS_IDLE.replace(false) && !self.has_yielded {
             self.has_yielded = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -80,7 +93,7 @@ mod tests {
     };
 
     use quorate_testkit::wait::PATIENCE;
-    use tokio::{runtime::Builder, task::yield_now, time::sleep};
+    use tokio::{task::yield_now, time::sleep};
 
     use super::*;
 
@@ -89,7 +102,7 @@ mod tests {
         let threads = Arc::new(AtomicUsize::new(0));
         let started = threads.clone();
         let count = move || _ = started.fetch_add(1, Ordering::Relaxed);
-        let runtime = Builder::new_multi_thread().worker_threads(4).on_thread_start(count).build().unwrap();
+        let runtime = runtime_builder(3).on_thread_start(count).build().unwrap();
         let code = Box::pin(async {
             for _ in 0..100 {
                 yield_now().await;
@@ -104,7 +117,7 @@ mod tests {
 
     #[test]
     fn timers_fire_while_the_code_blocks() {
-        let runtime = Builder::new_multi_thread().worker_threads(4).enable_time().build().unwrap();
+        let runtime = runtime_builder(3).build().unwrap();
         let (report, reported) = mpsc::channel();
         runtime.spawn(async move {
             sleep(Duration::from_millis(400)).await;
