@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{paths::join, process};
 
-/// The minimum time between two writes, and between two evaluations of the keys that the application has read.
+/// The minimum time between two writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a replica that has never reported waits after a failure that needs an operator, such as a missing permission.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -85,9 +85,10 @@ impl Reporter {
             let session = self.client.session().filter(|_| self.client.state().is_connected());
             let wanted = session.map(|session| (session.id(), self.report(processed)));
             let Some((session, report)) = wanted.filter(|wanted| written.as_ref() != Some(wanted)) else {
-                // After an edit, the first read of each key is a notification.
+                // After an edit, the first read of each key is a notification. The pause is short, because
+                // `quorate config set --wait` allows only two seconds for a read and its report.
                 let read = async {
-                    self.client.sleep(WRITE_INTERVAL).await;
+                    self.client.sleep(WRITE_INTERVAL / 4).await;
                     self.usage.changed.notified().await;
                 };
                 tokio::select! {
