@@ -1,7 +1,8 @@
 //! Polls code that may block its thread, so that the other tasks of its runtime still run.
 //!
 //! `block_in_place` does that by starting or waking a thread, which costs more than most polls. It is therefore used
-//! only for a poll that would occupy the runtime's last free worker.
+//! only for a poll that would occupy the runtime's last free worker. Otherwise, the last task that the poll has spawned or
+//! woken still waits for it, because Tokio lets no other worker take that task.
 
 use std::{
     cell::Cell,

@@ -56,7 +56,7 @@ pub(crate) fn routes(gateway: &Gateway, registrar: &Registrar) -> Router {
         .route("/v1/agent/services", get(agent::services))
         .route("/v1/agent/checks", get(agent_checks::list))
         .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
-        // The routes below keep instances registered, so they must not wait for a report.
+        // The routes below keep instances registered. They wait for the background runtime only to read or change an override.
         .route("/v1/agent/service/register", put(agent::register))
         .route("/v1/agent/service/deregister/{*id}", put(agent::deregister))
         .route("/v1/agent/service/maintenance/{*id}", put(agent::maintenance))
