@@ -13,7 +13,7 @@ use quorate_recipes::{
     Partitions, Registry, RwLock, Semaphore,
     app::Health,
     config::replica_reports,
-    discovery::{HealthStatus, InstanceBuilder},
+    discovery::{HealthStatus, InstanceBuilder, PayloadProfile},
     election::LeaderEvent,
     task,
 };
@@ -109,6 +109,19 @@ async fn views_on_a_member_are_stale_while_denied_and_catch_up() {
 #[quorate_testkit::test]
 async fn views_on_an_observer_are_stale_while_denied_and_catch_up() {
     views_are_stale_while_denied_and_catch_up(1).await;
+}
+
+#[quorate_testkit::test]
+async fn a_registration_needs_no_permission_above_an_existing_service() {
+    logs::capture();
+    let setup = Setup::start(0).await;
+    setup.other.create("/fleet/stock").parents().await.unwrap();
+    setup.allow("/fleet", Permissions::READ).await;
+
+    let registry = Registry::curator(&setup.web, "/fleet", PayloadProfile::Spring);
+    registry.register(stock("a")).await.unwrap().deregister().await.unwrap();
+
+    assert_eq!(logs::count(&["a request was denied", "/fleet"]), 0);
 }
 
 #[quorate_testkit::test]

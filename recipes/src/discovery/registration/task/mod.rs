@@ -73,8 +73,8 @@ pub(super) struct Task {
     delays: Delays,
     /// Whether the node was just created, which makes earlier watch events obsolete.
     was_created: bool,
-    /// The creation zxid of the instance's node for which the service's node was last kept.
-    service_kept_for: Option<u64>,
+    /// Whether this task may have created the service's node as an implicit parent, and has not kept it yet.
+    must_keep_service: bool,
 }
 
 /// A create request that is in flight or whose response was lost.
@@ -152,7 +152,7 @@ impl Task {
             written_at: None,
             delays: RetryPolicy::background().delays(),
             was_created: false,
-            service_kept_for: None,
+            must_keep_service: false,
         }
     }
 
@@ -250,8 +250,7 @@ impl Task {
     /// Stops the leader from reaping the service's node, so that `quorate check` reports a service whose instances have
     /// all died. An attempt to create an implicit parent does that without changing it or triggering a watch.
     async fn keep_service(&mut self) {
-        let czxid = self.own.as_ref().map(|own| own.czxid);
-        if czxid.is_none() || czxid == self.service_kept_for {
+        if !self.must_keep_service || self.own.is_none() {
             return;
         }
         match self.client.create(parent(&self.path)).await {
@@ -260,7 +259,7 @@ impl Task {
             Err(error) if is_outage(&error) => return,
             Err(error) => tracing::debug!(path = %self.path, %error, "failed to keep the service's node"),
         }
-        self.service_kept_for = czxid;
+        self.must_keep_service = false;
     }
 
     fn observe(&mut self, node: Option<Node>) {
@@ -327,7 +326,12 @@ impl Task {
         }
         let data = json::write(&wanted.instance);
         self.pending_create = Some(PendingCreate { wanted: wanted.clone(), sent: data.clone() });
-        let created = self.client.create(&self.path).data(data.clone()).ephemeral().parents().await;
+        let create = || self.client.create(&self.path).data(data.clone()).ephemeral();
+        let mut created = create().await;
+        if matches!(created, Err(Error::NoNode { .. })) {
+            self.must_keep_service = true;
+            created = create().parents().await;
+        }
         self.pending_create.take_if(|_| !created.as_ref().is_err_and(Error::is_unknown_outcome));
         match created {
             Ok(created) => self.created(&wanted, created.stat, data),
