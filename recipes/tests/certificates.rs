@@ -195,3 +195,33 @@ async fn client_keeps_its_connection_unless_it_has_a_new_certificate_that_works(
     assert!(futures_util::poll!(states.next()).is_pending());
     assert_eq!(logs::count(&["WARN", "cannot use the changed certificate file"]), 1);
 }
+
+#[quorate_testkit::test]
+async fn session_does_not_move_to_a_certificate_with_another_identity() {
+    let setup = Setup::start().await;
+    setup.ca.issue("orders", DAY * 3, DAY);
+    let client = setup.connect().await;
+    let mut states = client.states();
+    let file = |name| setup.dir.path().join(name);
+
+    setup.ca.issue("billing", DAY * 3, DAY * 3);
+    std::fs::rename(file("billing-key.pem"), file("orders-key.pem")).unwrap();
+    std::fs::rename(file("billing.pem"), file("orders.pem")).unwrap();
+    sleep(SEVERAL_POLLS).await;
+
+    assert!(futures_util::poll!(states.next()).is_pending());
+}
+
+#[quorate_testkit::test]
+async fn invalid_renewal_is_logged_once() {
+    logs::capture();
+    let setup = Setup::start().await;
+    setup.ca.issue("orders", DAY * 3, DAY);
+    let _client = setup.connect().await;
+    let file = setup.dir.path().join("orders.pem");
+
+    std::fs::write(&file, "incomplete").unwrap();
+    sleep(SEVERAL_POLLS).await;
+
+    assert_eq!(logs::count(&["WARN", "cannot use the changed TLS files", file.to_str().unwrap()]), 1);
+}

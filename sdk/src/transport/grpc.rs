@@ -103,7 +103,7 @@ impl Service<Uri> for Once {
 }
 
 impl Connection {
-    /// Whether a new connection would present another client certificate.
+    /// Whether a new connection would present a renewed client certificate.
     pub(crate) async fn has_outdated_certificate(&self) -> bool {
         let Some(presented) = &self.presented else { return false };
         presented.is_outdated().await

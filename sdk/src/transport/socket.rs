@@ -12,7 +12,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use quorate_tls::{Connector, Loaded, Stream, TlsError, is_http2_refusal};
+use quorate_tls::{Change, Connector, Loaded, Stream, TlsError, is_http2_refusal};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -88,17 +88,20 @@ pub(super) struct Presented {
 }
 
 impl Presented {
-    /// Whether a new connection would present another client certificate.
+    /// Whether a new connection would present another client certificate with the same identity. Another identity may
+    /// lack the permission to keep the session's locks.
     pub(super) async fn is_outdated(&self) -> bool {
-        let Some(certificate) = self.loaded.certificate() else { return false };
-        reload(&self.connector).await.certificate() != Some(certificate)
+        let Some(old) = self.loaded.certificate() else { return false };
+        let current = reload(&self.connector).await;
+        current.certificate().is_some_and(|new| new != old && new.subject == old.subject && new.uris == old.uris)
     }
 }
 
 async fn reload(connector: &Connector) -> Arc<Loaded> {
     let certificates = connector.certificates().clone();
-    // If reloading fails, the last good certificates stay in use.
-    _ = tokio::task::spawn_blocking(move || certificates.refresh_in_time()).await;
+    if let Ok(Change::Refused(error)) = tokio::task::spawn_blocking(move || certificates.refresh_in_time()).await {
+        tracing::warn!(%error, "cannot use the changed TLS files; the previous ones stay in use until they are corrected");
+    }
     connector.certificates().current()
 }
 

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 ///
 /// The files are in PEM format. They are read on the first connection and reloaded when they change, so a renewed
 /// certificate takes effect without a restart: within about ten seconds, the session moves to a new connection and keeps
-/// its locks. If the files are invalid, connecting fails with [`Error::Config`]. Clones share the loaded files.
+/// its locks. One with another identity is used from the next reconnect. If the files are invalid, connecting fails with [`Error::Config`]. Clones share the loaded files.
 ///
 /// A client without explicit settings uses [`Tls::from_env`].
 ///
