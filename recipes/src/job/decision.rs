@@ -21,6 +21,8 @@ use crate::{Error, Hold, Result, paths::or_exists, process, retry::retry_through
 
 /// A due time that is older than this counts as missed.
 const LATE: SignedDuration = SignedDuration::from_mins(1);
+/// How long after a due time a replica that starts still counts as restarting, next to others whose schedule is `-`.
+const RESTART_MAX: SignedDuration = SignedDuration::from_hours(2);
 
 /// What a replica does next.
 pub(super) enum Decision {
@@ -223,17 +225,17 @@ impl Settings {
     /// are marked as taken, unless the previous schedule also has an outstanding run.
     ///
     /// The record does not show whether a job was off on all replicas, or only on some while the others restarted. So a
-    /// replica that starts treats a suspended schedule as the previous one, unless that has missed two due times.
+    /// replica that starts treats a suspended schedule as the previous one, if that has missed only one, recent due time.
     async fn adopt_schedule(&self, held: &Hold, record: &mut Record, origin: Origin) -> Result<()> {
         let taken = record.taken();
         let now = self.ensemble_time(held, record).await?.min(self.now());
         let previous = record.schedule.replace(self.schedule.spec().clone());
         let suspended = record.suspended.take();
-        let has_missed_two = |old: &Schedule| old.next(taken).and_then(|first| old.latest(first, now - LATE)).is_some();
-        let resumed = suspended
-            .as_ref()
-            .and_then(Schedule::from_spec)
-            .filter(|old| origin == Origin::Start && !has_missed_two(old));
+        let was_off = |old: &Schedule| {
+            old.next(taken).is_some_and(|first| first < now - RESTART_MAX || old.latest(first, now - LATE).is_some())
+        };
+        let resumed =
+            suspended.as_ref().and_then(Schedule::from_spec).filter(|old| origin == Origin::Start && !was_off(old));
         let old = resumed.or_else(|| previous.as_ref().and_then(Schedule::from_spec));
         let outstanding = old.and_then(|old| old.latest(taken, now));
         if self.schedule.is_disabled() {

@@ -164,6 +164,18 @@ async fn a_job_that_was_off_for_several_due_times_is_not_overdue_and_does_not_ca
 }
 
 #[quorate_testkit::test]
+async fn a_job_that_is_switched_on_hours_after_one_due_time_does_not_catch_up() {
+    let ensemble = patient_ensemble().await;
+    let client = client(&ensemble).await;
+    create_daily(&client, "/job").await;
+    start_switched_off(&client, "/job", "UTC").await.stop().await;
+
+    assert_eq!(run_until_day(&client, "/job", daily(&client, "/job", 3, 9), 2).await, 0);
+
+    assert_eq!(last_missed(&client, "/job").await, None);
+}
+
+#[quorate_testkit::test]
 async fn a_job_that_is_switched_on_by_a_live_change_does_not_catch_up() {
     let ensemble = patient_ensemble().await;
     let client = client(&ensemble).await;
