@@ -98,8 +98,9 @@ pub(crate) fn init(matches: &ArgMatches, format: Format) -> Result<(), Failure> 
     output::message(format_args!("warning: `{}` ignores {VARIABLE}={shown}{advice}", exit::command()));
     let target = text("root").or(text("path"));
     let is_inside = target.is_some_and(|path| format!("{path}/").starts_with(&format!("{namespace}/")));
-    let is_dry_run = matches!(matches.try_get_one("dry_run"), Ok(Some(true)));
-    if CHANGING.contains(&name) && !is_inside && !is_dry_run && is_interactive() {
+    let flag = |id| matches!(matches.try_get_one(id), Ok(Some(true)));
+    let is_change = (CHANGING.contains(&name) || flag("purge")) && !flag("dry_run");
+    if is_change && !is_inside && is_interactive() {
         return confirm(&shown);
     }
     Ok(())

@@ -135,7 +135,14 @@ async fn variable_alone_is_reported_and_moves_nothing() {
 async fn change_outside_the_namespace_needs_confirmation_at_a_terminal() {
     let setup = Setup::start().await;
 
-    for line in ["create /a", "create /staging-2", "rm -r /b", "config set shop a b", "job run report"] {
+    for line in [
+        "create /a",
+        "create /staging-2",
+        "rm -r /b",
+        "config set shop a b",
+        "job run report",
+        "config history shop --purge",
+    ] {
         let declined = setup.at_terminal(&format!("$Q {line}"), "");
         assert!(declined.code == Some(2) && declined.out.contains("[y/N]"), "{line}: {declined:?}");
     }
