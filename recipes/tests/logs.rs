@@ -26,7 +26,7 @@ pub(crate) fn capture() {
         tracing_subscriber::fmt()
             .with_env_filter(
                 "quorate::builder=warn,quorate::connection::closing=warn,quorate::connection::probe=warn,\
-                 quorate::connection::link=warn,quorate::connection::link::serve=off,\
+                 quorate::connection::link=warn,quorate::transport=warn,\
                  quorate_recipes=warn,quorate_recipes::config::updater=info,quorate_recipes::task=info",
             )
             .with_ansi(false)

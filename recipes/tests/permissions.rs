@@ -121,7 +121,10 @@ async fn a_registration_needs_no_permission_above_an_existing_service() {
     let registry = Registry::curator(&setup.web, "/fleet", PayloadProfile::Spring);
     registry.register(stock("a")).await.unwrap().deregister().await.unwrap();
 
-    assert_eq!(logs::count(&["a request was denied", "/fleet"]), 0);
+    let denials = || logs::count(&["a request was denied", "/fleet"]);
+    assert_eq!(denials(), 0);
+    setup.web.create("/fleet/stock").await.unwrap_err();
+    assert_eq!(denials(), 1, "a denial would have been logged");
 }
 
 #[quorate_testkit::test]
