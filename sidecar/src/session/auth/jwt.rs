@@ -55,8 +55,8 @@ pub(super) enum JwtError {
     Claims(String),
     // Anyone can cause this error, so it does not reveal the path of the file.
     #[error(
-        "the JWT is not signed with RS256, ES256 or EdDSA by a key in --jwt-keys; if the issuer has rotated its keys, \
-         update that file"
+        "the JWT is not signed with RS256, ES256, ES384 or EdDSA by a key in --jwt-keys; if the issuer has rotated its \
+         keys, update that file"
     )]
     Signature,
     #[error("the JWT is not signed by a known key of this Kubernetes cluster")]
@@ -87,8 +87,8 @@ pub(crate) enum KeysError {
     #[error("cannot read the JWT signing keys from {}: {source}; pass a readable JSON Web Key Set as --jwt-keys", path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error(
-        "cannot load --jwt-keys: {} contains no usable JWT signing key; provide a JSON Web Key Set with RS256, ES256 \
-         or EdDSA keys",
+        "cannot load --jwt-keys: {} contains no usable JWT signing key; provide a JSON Web Key Set with RS256, \
+         ES256, ES384 or EdDSA keys",
         path.display()
     )]
     NoKey { path: PathBuf },
@@ -99,7 +99,11 @@ pub(crate) enum KeysError {
 }
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct KeySet(Vec<Key>);
+pub(super) struct KeySet {
+    usable: Vec<Key>,
+    /// The descriptions of the remaining keys, for the log.
+    unusable: Vec<String>,
+}
 
 /// A public key. The key determines the algorithm, so a token cannot choose a weaker one.
 #[derive(Debug, PartialEq)]
@@ -116,6 +120,8 @@ enum Kind {
     },
     /// An uncompressed point.
     P256(Vec<u8>),
+    /// An uncompressed point.
+    P384(Vec<u8>),
     Ed25519(Vec<u8>),
 }
 
@@ -168,7 +174,11 @@ impl JwtKeys {
     pub(crate) fn load(settings: &Settings) -> Result<Option<Arc<Self>>, KeysError> {
         let Some(Jwt { keys: file, issuer, audience }) = settings.jwt()? else { return Ok(None) };
         let jwt = Self { file, issuer, audience, keys: ArcSwap::default() };
-        jwt.keys.store(Arc::new(jwt.read()?));
+        let keys = jwt.read()?;
+        if !keys.has_usable_key() {
+            return Err(KeysError::NoKey { path: jwt.file });
+        }
+        jwt.keys.store(Arc::new(keys));
         Ok(Some(Arc::new(jwt)))
     }
 
@@ -179,8 +189,9 @@ impl JwtKeys {
         KeySet::parse(&text).ok_or_else(|| KeysError::NoKey { path: self.file.clone() })
     }
 
-    /// Polls the file. An invalid file leaves the previous keys in use.
+    /// Polls the file. A damaged or empty set leaves the previous keys in use.
     pub(crate) async fn reload_on_change(self: Arc<Self>) {
+        self.keys.load().log_unusable_keys();
         let mut refused = String::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -190,6 +201,7 @@ impl JwtKeys {
                 Ok(keys) if keys == **self.keys.load() => refused.clear(),
                 Ok(keys) => {
                     refused.clear();
+                    keys.log_unusable_keys();
                     self.keys.store(Arc::new(keys));
                     info!("reloaded JWT signing keys");
                 }
@@ -211,12 +223,33 @@ impl JwtKeys {
 }
 
 impl KeySet {
-    /// Parses the supported keys. Returns `None` if there are none.
+    /// Returns `None` if the set is damaged or empty. A set of only unusable keys is valid, because it withdraws the
+    /// previous ones.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let stored: StoredSet =
             serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)).ok()?;
-        let keys: Vec<Key> = stored.keys.into_iter().filter_map(StoredKey::usable).collect();
-        (!keys.is_empty()).then_some(Self(keys))
+        let mut set = Self::default();
+        for key in &stored.keys {
+            match key.usable() {
+                Some(usable) => set.usable.push(usable),
+                None => set.unusable.push(key.describe()),
+            }
+        }
+        (!stored.keys.is_empty()).then_some(set)
+    }
+
+    pub(super) fn has_usable_key(&self) -> bool {
+        !self.usable.is_empty()
+    }
+
+    pub(super) fn log_unusable_keys(&self) {
+        if !self.unusable.is_empty() {
+            warn!(
+                keys = ?self.unusable,
+                usable = self.usable.len(),
+                "ignoring JWT keys that are not valid signing keys for RS256, ES256, ES384 or EdDSA"
+            );
+        }
     }
 
     /// Verifies that one of the keys has signed the token, and that its claims are valid and as expected.
@@ -234,7 +267,7 @@ impl KeySet {
         if header.crit.is_some() {
             return Err(JwtError::Critical);
         }
-        let signed = self.0.iter().any(|key| key.has_signed(&header, message.as_bytes(), &signature));
+        let signed = self.usable.iter().any(|key| key.has_signed(&header, message.as_bytes(), &signature));
         if !signed {
             return Err(JwtError::Signature);
         }
@@ -280,27 +313,36 @@ fn time(seconds: f64) -> Result<SystemTime, JwtError> {
 }
 
 impl StoredKey {
-    fn usable(self) -> Option<Key> {
-        if self.usage.is_some_and(|usage| usage != "sig") {
+    fn usable(&self) -> Option<Key> {
+        if self.usage.as_ref().is_some_and(|usage| usage != "sig") {
             return None;
         }
         let bytes = |text: &Option<String>| URL_SAFE_NO_PAD.decode(text.as_deref()?).ok();
+        let point = |width| {
+            let x = bytes(&self.x)?;
+            let y = bytes(&self.y)?;
+            (x.len() == width && y.len() == width).then(|| [&[4], x.as_slice(), y.as_slice()].concat())
+        };
         let kind = match (self.kty.as_str(), self.crv.as_deref()) {
             ("RSA", _) => {
                 let number = |text| bytes(text).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect());
                 Kind::Rsa { n: number(&self.n)?, e: number(&self.e)? }
             }
-            ("EC", Some("P-256")) => {
-                let x = bytes(&self.x)?;
-                let y = bytes(&self.y)?;
-                let fits = x.len() == 32 && y.len() == 32;
-                fits.then(|| Kind::P256([&[4], x.as_slice(), y.as_slice()].concat()))?
-            }
+            ("EC", Some("P-256")) => Kind::P256(point(32)?),
+            ("EC", Some("P-384")) => Kind::P384(point(48)?),
             ("OKP", Some("Ed25519")) => Kind::Ed25519(bytes(&self.x)?),
             _ => return None,
         };
         // Skip keys that are restricted to an unsupported algorithm.
-        (self.alg.is_none_or(|alg| alg == kind.algorithm())).then_some(Key { id: self.kid, kind })
+        let is_supported = self.alg.as_ref().is_none_or(|alg| alg == kind.algorithm());
+        is_supported.then(|| Key { id: self.kid.clone(), kind })
+    }
+
+    /// Returns the key's id and kind, such as `2027-01 (EC P-521 sig)`.
+    fn describe(&self) -> String {
+        let kind = [Some(&*self.kty), self.crv.as_deref(), self.alg.as_deref(), self.usage.as_deref()];
+        let kind: Vec<_> = kind.into_iter().flatten().collect();
+        format!("{} ({})", self.kid.as_deref().unwrap_or("without an id"), kind.join(" "))
     }
 }
 
@@ -309,6 +351,7 @@ impl Kind {
         match self {
             Self::Rsa { .. } => "RS256",
             Self::P256(_) => "ES256",
+            Self::P384(_) => "ES384",
             Self::Ed25519(_) => "EdDSA",
         }
     }
@@ -326,6 +369,9 @@ impl Key {
             Kind::P256(point) => {
                 UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point).verify(message, signature)
             }
+            Kind::P384(point) => {
+                UnparsedPublicKey::new(&signature::ECDSA_P384_SHA384_FIXED, point).verify(message, signature)
+            }
             Kind::Ed25519(point) => UnparsedPublicKey::new(&signature::ED25519, point).verify(message, signature),
         };
         checked.is_ok()
@@ -337,7 +383,10 @@ pub(super) mod tests {
     use ring::{
         hmac,
         rand::SystemRandom,
-        signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _},
+        signature::{
+            ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
+            KeyPair as _,
+        },
     };
     use serde_json::json;
 
@@ -347,6 +396,8 @@ pub(super) mod tests {
         session::{Authenticator, Credential, Transport, auth::Superusers},
     };
 
+    pub(crate) const UNUSABLE_SET: &str =
+        r#"{"keys": [{"kty": "EC", "crv": "P-521", "kid": "new", "x": "AA", "y": "AA"}]}"#;
     const NOW: Duration = Duration::from_secs(2_000_000_000);
 
     fn encoded(value: &serde_json::Value) -> String {
@@ -360,6 +411,7 @@ pub(super) mod tests {
     pub(crate) struct Signer {
         ed25519: Ed25519KeyPair,
         p256: EcdsaKeyPair,
+        p384: EcdsaKeyPair,
         random: SystemRandom,
     }
 
@@ -367,24 +419,29 @@ pub(super) mod tests {
         pub(crate) fn new() -> Self {
             let random = SystemRandom::new();
             let ed25519 = Ed25519KeyPair::generate_pkcs8(&random).unwrap();
-            let p256 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
-            let p256 = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, p256.as_ref(), &random).unwrap();
-            Self { ed25519: Ed25519KeyPair::from_pkcs8(ed25519.as_ref()).unwrap(), p256, random }
+            let [p256, p384] = [&ECDSA_P256_SHA256_FIXED_SIGNING, &ECDSA_P384_SHA384_FIXED_SIGNING].map(|algorithm| {
+                let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
+                EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random).unwrap()
+            });
+            Self { ed25519: Ed25519KeyPair::from_pkcs8(ed25519.as_ref()).unwrap(), p256, p384, random }
         }
 
         pub(crate) fn set(&self) -> serde_json::Value {
             let (x, y) = self.p256.public_key().as_ref()[1..].split_at(32);
+            let (x384, y384) = self.p384.public_key().as_ref()[1..].split_at(48);
             json!({ "keys": [
                 { "kty": "OKP", "crv": "Ed25519", "kid": "ed", "x": URL_SAFE_NO_PAD.encode(self.ed25519.public_key()) },
                 { "kty": "EC", "crv": "P-256", "use": "sig",
                   "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y) },
+                { "kty": "EC", "crv": "P-384", "alg": "ES384",
+                  "x": URL_SAFE_NO_PAD.encode(x384), "y": URL_SAFE_NO_PAD.encode(y384) },
                 { "kty": "EC", "crv": "secp256k1", "x": "AA", "y": "AA" },
             ]})
         }
 
         pub(crate) fn keys(&self) -> JwtKeys {
             let keys = KeySet::parse(self.set().to_string().as_bytes()).unwrap();
-            assert_eq!(keys.0.len(), 2);
+            assert_eq!(keys.unusable, ["without an id (EC secp256k1)"]);
             JwtKeys {
                 file: PathBuf::new(),
                 issuer: "https://id.example".into(),
@@ -397,6 +454,7 @@ pub(super) mod tests {
             let message = format!("{}.{}", encoded(header), encoded(claims));
             let signature = match header["alg"].as_str() {
                 Some("ES256") => self.p256.sign(&self.random, message.as_bytes()).unwrap().as_ref().to_vec(),
+                Some("ES384") => self.p384.sign(&self.random, message.as_bytes()).unwrap().as_ref().to_vec(),
                 _ => self.ed25519.sign(message.as_bytes()).as_ref().to_vec(),
             };
             format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
@@ -408,11 +466,37 @@ pub(super) mod tests {
         let signer = Signer::new();
         let claimed = Ok(Claimed { subject: "web".into(), until: UNIX_EPOCH + NOW + Duration::from_secs(60) + LEEWAY });
 
-        for header in
-            [json!({"alg": "EdDSA", "kid": "ed"}), json!({"alg": "EdDSA"}), json!({"alg": "ES256", "kid": "x"})]
-        {
+        for header in [
+            json!({"alg": "EdDSA", "kid": "ed"}),
+            json!({"alg": "EdDSA"}),
+            json!({"alg": "ES256", "kid": "x"}),
+            json!({"alg": "ES384"}),
+        ] {
             let token = signer.sign(&header, &claims());
             assert_eq!(signer.keys().check(&token, UNIX_EPOCH + NOW), claimed, "{header}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_well_formed_set_with_a_key_withdraws_the_previous_keys() {
+        let signer = Signer::new();
+        let token = signer.sign(&json!({"alg": "ES256"}), &claims());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let keys = Arc::new(JwtKeys { file: file.path().to_owned(), ..signer.keys() });
+        let original = signer.set().to_string();
+
+        for (text, is_accepted) in [
+            ("", true),
+            (r#"{"keys": []}"#, true),
+            (r#"{"error": "unavailable"}"#, true),
+            (&UNUSABLE_SET[..30], true),
+            (UNUSABLE_SET, false),
+            ("", false),
+            (&original, true),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            tokio::time::timeout(POLL_INTERVAL * 2, keys.clone().reload_on_change()).await.unwrap_err();
+            assert_eq!(keys.check(&token, UNIX_EPOCH + NOW).is_ok(), is_accepted, "{text}");
         }
     }
 
@@ -473,6 +557,7 @@ pub(super) mod tests {
 
         assert_eq!(check(&other.sign(&header, &claims())), unsigned);
         assert_eq!(check(&signer.sign(&json!({"alg": "EdDSA", "kid": "gone"}), &claims())), unsigned);
+        assert_eq!(check(&other.sign(&json!({"alg": "ES384"}), &claims())), unsigned);
         for alg in ["none", "HS256", "RS256", "ES256 "] {
             let forged = format!("{}.{}.{signature}", encoded(&json!({ "alg": alg })), encoded(&claims()));
             assert_eq!(check(&forged), unsigned, "{alg}");

@@ -35,6 +35,7 @@ const KEYS_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const FETCH_WITHIN: Duration = Duration::from_secs(3);
 const NO_KEYS_HINT: &str = "the API server publishes no usable keys, so check that its --service-account-issuer is an \
                             https:// URL, or use certificates instead of service accounts";
+const UNSUPPORTED_HINT: &str = "give the API server an RSA, P-256 or P-384 signing key, or use certificates instead";
 
 /// The service accounts that may connect, and the keys that sign their tokens.
 #[derive(Debug)]
@@ -71,11 +72,17 @@ impl ServiceAccounts {
 
     /// Loads the keys that the data directory has from an earlier start, or else fetches them.
     ///
-    /// A server without keys does not start. It would pass its probes and reject every client, so a rollout would continue.
+    /// A new server without usable keys does not start. It would pass its probes and reject every client, so a rollout
+    /// would continue.
     pub(crate) async fn start(self, data_dir: &Path) -> Result<Arc<Self>, KeysError> {
         match signing_keys::read(data_dir).ok().and_then(|saved| KeySet::parse(&saved)) {
             Some(keys) => self.keys.store(Arc::new(keys)),
-            None => drop(self.fetch_keys().await?),
+            None => {
+                self.fetch_keys().await?;
+                if !self.keys.load().has_usable_key() {
+                    return Err(KeysError::Fetch { source: "none is supported".into(), hint: UNSUPPORTED_HINT });
+                }
+            }
         }
         Ok(Arc::new(self))
     }
@@ -91,6 +98,7 @@ impl ServiceAccounts {
         loop {
             match self.fetch_keys().await {
                 Ok(fetched) if fetched != saved => {
+                    self.keys.load().log_unusable_keys();
                     let dir = data_dir.clone();
                     let save = move || signing_keys::write(&dir, &fetched).map(|()| fetched);
                     match spawn_blocking(save).await.unwrap_or_else(|error| Err(error.into())) {
@@ -115,7 +123,7 @@ impl ServiceAccounts {
         let fetched = kubernetes::request("GET", "/openid/v1/jwks", None).await;
         let text = fetched.map_err(|error| KeysError::Fetch { hint: hint(error.status), source: error.into() })?;
         let keys = KeySet::parse(&text)
-            .ok_or_else(|| KeysError::Fetch { source: "none is for RS256 or ES256".into(), hint: NO_KEYS_HINT })?;
+            .ok_or_else(|| KeysError::Fetch { source: "the key set is damaged or empty".into(), hint: NO_KEYS_HINT })?;
         self.keys.store(Arc::new(keys));
         Ok(text)
     }
@@ -206,7 +214,10 @@ mod tests {
         replica::Replica,
         session::{
             Authenticator, Credential, Transport,
-            auth::{Superusers, jwt::tests::Signer},
+            auth::{
+                Superusers,
+                jwt::tests::{Signer, UNUSABLE_SET},
+            },
         },
     };
 
@@ -274,6 +285,18 @@ mod tests {
 
         let token = token(&cluster, "system:serviceaccount:shop:web", "quorate.prod");
         assert!(accounts.check(&token, SystemTime::now()).is_ok());
+    }
+
+    #[quorate_testkit::test]
+    async fn saved_set_without_a_usable_key_starts_and_rejects_tokens() {
+        let file = file("['shop:*']");
+        let dir = tempfile::tempdir().unwrap();
+        signing_keys::write(dir.path(), UNUSABLE_SET.as_bytes()).unwrap();
+
+        let accounts = ServiceAccounts::load(file.path()).unwrap().start(dir.path()).await.unwrap();
+
+        let token = token(&Signer::new(), "system:serviceaccount:shop:web", "quorate.prod");
+        assert_eq!(accounts.check(&token, SystemTime::now()), Err(JwtError::NotFromCluster));
     }
 
     #[test]
