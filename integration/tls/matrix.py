@@ -213,6 +213,8 @@ class Matrix:
         else:
             self.expect("before:redis")
             self.expect("before:reqwest", error="install_default()" if self.has_rustls else None)
+            if self.has_rustls:
+                self.expect("wiring:has-post-quantum")
         self.expect("wiring:install", error="before `Starter::new`" if self.has_rustls else None)
 
     def test_calls(self) -> None:

@@ -148,8 +148,8 @@ impl Acceptor {
         })
     }
 
-    /// rustls selects P-384 whenever both sides support it, so only a configuration without it lets a client choose a
-    /// faster curve.
+    /// rustls selects the hybrid, and otherwise P-384, whenever both sides support it. Only a configuration without P-384
+    /// lets a client without the hybrid choose a faster curve.
     ///
     /// A reload discards all session tickets, because a resuming client is not verified again.
     fn config_for(&self, hello: &ClientHello<'_>) -> Result<Arc<ServerConfig>, rustls::Error> {

@@ -191,7 +191,8 @@ impl Issued {
     }
 }
 
-/// P-256 keeps handshakes cheap when thousands of clients reconnect together.
+/// P-256 keeps handshakes cheap when thousands of clients reconnect together. That includes the key of a CA, whose
+/// signature each handshake verifies.
 pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }

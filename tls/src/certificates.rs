@@ -18,7 +18,8 @@ use crate::{
     certificate::Certificate,
     chain::{self, ChainError},
     files::{Contents, LoadError, Password},
-    fitness, provider,
+    fitness,
+    provider::provider,
     trust::{Crl, Trust},
 };
 

@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use crate::{
     certificate::Certificate,
     certificates::{Cached, Certificates, Loaded},
-    provider,
+    provider::provider,
     read_ahead::ReadAhead,
     sessions::Sessions,
     stream::Stream,

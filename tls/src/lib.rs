@@ -1,7 +1,8 @@
 //! Loads, verifies, reloads and issues the TLS certificates of Quorate members and clients.
 //!
 //! [`Sources`] names the files, [`Certificates`] holds the last valid set, and [`Acceptor`] and [`Connector`] perform handshakes
-//! with it. With the `ring` feature, all cryptography uses ring. Otherwise it uses the application's default rustls provider.
+//! with it. With the `ring` feature, they use ring, and prefer the post-quantum key exchange X25519MLKEM768. Otherwise
+//! they use the application's default rustls provider as it is.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -60,12 +61,15 @@ mod connector;
 mod der;
 mod files;
 mod fitness;
+#[cfg(feature = "ring")]
+mod hybrid;
 #[cfg(feature = "issue")]
 pub mod invitation;
 mod key_store;
 mod pem;
 mod plain;
 mod problem;
+mod provider;
 mod read_ahead;
 mod sessions;
 mod stream;
@@ -74,8 +78,6 @@ mod subject_syntax;
 mod times;
 mod trust;
 
-use std::sync::Arc;
-
 pub use acceptor::{Acceptor, Clients, with_rejected_subject};
 pub use certificate::Certificate;
 pub use certificates::{Certificates, ChainCheck, Change, Loaded, Options, Own, PemFiles, Sources};
@@ -83,7 +85,8 @@ pub use connector::{Connector, connect_unverified, look, unverified_config};
 pub use files::{LoadError, Password};
 pub use plain::{http2_refusal, is_http2_refusal};
 pub use problem::{Problem, TlsError, refused_caller};
-use rustls::crypto::CryptoProvider;
+#[cfg(feature = "ring")]
+pub use provider::post_quantum_ring;
 pub use rustls_pki_types::CertificateDer;
 pub use stream::Stream;
 pub use subject_syntax::{SubjectError, normalize_subject};
@@ -109,19 +112,3 @@ pub fn is_host(text: &str) -> bool {
 
 /// The ALPN identifier of HTTP/2, which gRPC uses.
 pub const HTTP2: &[u8] = b"h2";
-
-#[cfg(feature = "ring")]
-fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
-    #[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
-    let mut provider = rustls::crypto::ring::default_provider();
-    // rustls prefers P-384, which ring computes so slowly that it dominates the cost of a connection.
-    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
-    // Prefer AES-128: it matches the strength of the key exchange and is faster than AES-256.
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    Ok(Arc::new(provider))
-}
-
-#[cfg(not(feature = "ring"))]
-fn provider() -> Result<Arc<CryptoProvider>, LoadError> {
-    CryptoProvider::get_default().cloned().ok_or(LoadError::NoProvider)
-}

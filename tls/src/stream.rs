@@ -44,6 +44,14 @@ impl Stream {
         matches!(self.0, Tls(_))
     }
 
+    /// The name of the negotiated key exchange, such as `X25519MLKEM768`. Plaintext and a resumed TLS 1.2 session have none.
+    pub fn key_exchange(&self) -> Option<&'static str> {
+        match &self.0 {
+            Plain(_) => None,
+            Tls(stream) => stream.get_ref().1.negotiated_key_exchange_group()?.name().as_str(),
+        }
+    }
+
     /// The peer's leaf certificate, if it presented one.
     pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.chain()?.first()

@@ -28,6 +28,8 @@ pub const ORDERS: &str = "orders";
 pub const OPENSSL: &str = "openssl";
 /// The Go example, compiled. It also shows that this machine has Python and Node.js.
 pub const EXAMPLES: &str = "examples";
+/// A TLS client in Go, compiled.
+pub const GO_TLS: &str = "go_tls";
 /// libfaketime, which overrides a program's clock.
 pub const FAKETIME: &str = "faketime";
 /// A conda environment with nginx.

@@ -26,7 +26,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use quorate::{Acl, Admin, Client, Error};
+use quorate::{Acl, Admin, Client, CreateMode, Error};
 use quorate_integration::{
     cluster::{Cluster, Options, free_address, on_processes},
     ensemble::Ensemble,
@@ -686,6 +686,43 @@ fn rolling_upgrade_can_enable_tls_and_be_rolled_back() {
             creators.more(50).await?;
         }
 
+        creators.finish().await?.check(cluster).await?;
+        cluster.converged().await.map(drop)
+    });
+}
+
+/// Only the new members and the client have the post-quantum key exchange.
+#[test]
+#[ignore = "scripts/released runs it"]
+fn rolling_upgrade_from_0_8_with_tls_can_be_rolled_back() {
+    let released = released_binary(V0_8);
+    on_sample_ports(options(), async |cluster| {
+        let pki = Pki::new().await?;
+        let web = pki.issue("web").await?;
+        cluster.kill_all().await?;
+        cluster.set_arguments(pki.member_arguments());
+        for id in cluster.ids() {
+            cluster.wipe(id).await?;
+            start_released(cluster, id, &released)?;
+        }
+        cluster.all_ready().await?;
+        let endpoints = [1, 2, 3].map(|id| format!("https://{}", cluster.client_address(id)));
+        let client = Client::builder(endpoints.to_vec()).tls(web).session_timeout(SOON).connect().await?;
+        client.create("/over-tls").mode(CreateMode::Ephemeral).await?;
+        let creators = Creators::start(cluster, "/upgrade", 4).await?;
+
+        for binary in [process::binary()?.into(), released.clone()] {
+            for id in cluster.ids() {
+                cluster.stop(id).await?;
+                start_released(cluster, id, &binary)?;
+                cluster.ready(id).await?;
+                creators.more(50).await?;
+                client.set("/over-tls", "kept").await?;
+                ensure!(!cluster.log(id).contains("TLS handshake failed"), "{}", cluster.log(id));
+            }
+        }
+
+        close(client).await?;
         creators.finish().await?.check(cluster).await?;
         cluster.converged().await.map(drop)
     });

@@ -5,8 +5,10 @@ use std::{fs, process::Command};
 use anyhow::{Result, ensure};
 use quorate::Admin;
 use quorate_integration::{
-    cluster::{Cluster, Options, on_processes},
+    admin,
+    cluster::{Cluster, Options, free_address, on_processes},
     ensemble::Ensemble,
+    eventually::{SOON, eventually},
     peers,
     pki::Pki,
 };
@@ -55,6 +57,43 @@ fn python_grpc_client_connects_over_tls() {
         command.args(["ca.pem", "web.pem", "web-key.pem"].map(|name| pki.path(name))).arg(token);
         let said = Program::start("gRPC", command)?.succeeds().await?;
         ensure!(said.iter().any(|line| line == "all passed"), "{said:?}");
+        Ok(())
+    });
+}
+
+/// Go's implementation of the hybrid is independent of ours.
+#[test]
+fn go_client_negotiates_the_hybrid_with_each_port() {
+    let peer = peers::find(peers::GO_TLS);
+
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
+        let pki = Pki::new().await?;
+        pki.issue("web").await?;
+        let [http, feed] = [free_address(), free_address()];
+        cluster.kill_all().await?;
+        let listeners = vec![format!("--http-addr={http}"), format!("--feed-addr={feed}")];
+        cluster.set_arguments([pki.member_arguments(), listeners].concat());
+        cluster.start_all().await?;
+        cluster.all_ready().await?;
+        let admin = cluster.admin_address(1);
+        let ports =
+            [cluster.client_address(1), cluster.peer_address(1), cluster.zookeeper_address(1), admin, http, feed];
+        let mut command = Command::new(peer.join("handshake"));
+        command.args(["ca.pem", "web.pem", "web-key.pem"].map(|name| pki.path(name)));
+        command.args(ports.map(|port| port.to_string()));
+
+        Program::start("Go", command)?.succeeds().await?;
+
+        eventually("each listener has counted the hybrid", SOON, async || {
+            let (_, metrics) = admin::get(admin, "/metrics").await?;
+            let counted = metrics.lines().filter(|line| line.starts_with("quorate_tls_key_exchanges_total{"));
+            ensure!(
+                counted.filter(|line| line.contains(r#"group="X25519MLKEM768""#)).count() == ports.len(),
+                "{metrics}"
+            );
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }

@@ -241,8 +241,8 @@ impl Starter {
     /// working directory or in `config/`.
     ///
     /// If the program links aws-lc, this makes it the default provider of rustls. Otherwise, if reqwest has rustls, it
-    /// installs ring. To select a provider yourself, call its `install_default` before this function. A later call can
-    /// return an error.
+    /// installs ring, with the post-quantum key exchange X25519MLKEM768 added. To select a provider yourself, call its
+    /// `install_default` before this function. A later call can return an error.
     ///
     /// Without a default provider, some TLS clients panic, so build them after this call:
     ///

@@ -12,7 +12,8 @@ use crate::error::{Error, Result};
 
 /// The TLS settings for `https://` endpoints.
 ///
-/// Requires the `tls` feature, which uses ring, or a rustls crypto provider that the application has installed.
+/// Requires the `tls` feature, which uses ring and adds the post-quantum key exchange X25519MLKEM768, or a rustls crypto
+/// provider that the application has installed.
 ///
 /// The files are in PEM format. They are read on the first connection and reloaded when they change, so a renewed
 /// certificate takes effect without a restart: within about ten seconds, the session moves to a new connection and keeps

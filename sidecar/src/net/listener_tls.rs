@@ -84,6 +84,10 @@ impl ListenerTls {
         match accepted {
             Ok(stream) => {
                 metrics.handshake_finished(Handshake::Made);
+                if let Some(group) = stream.key_exchange() {
+                    metrics.keys_exchanged(group);
+                    debug!(%caller, group, "TLS handshake finished");
+                }
                 Some(stream)
             }
             Err((error, socket)) => {

@@ -153,9 +153,8 @@ pub(crate) fn http_builder() -> ClientBuilder {
 /// Installs a default provider if a client could panic without one, unless the application has installed its own.
 ///
 /// rustls cannot choose between our ring and the application's aws-lc, and reqwest never chooses ring automatically.
-#[allow(deprecated, reason = "rustls 0.23.48 and later prefer a provider with post-quantum algorithms")]
 pub(crate) fn install_provider() {
-    let ring = || linked::reqwest_has_rustls().then(rustls::crypto::ring::default_provider);
+    let ring = || linked::reqwest_has_rustls().then(quorate_tls::post_quantum_ring);
     if let Some(provider) = linked::aws_lc().or_else(ring) {
         drop(provider.install_default());
     }

@@ -24,6 +24,7 @@ pub(crate) struct ConnectionMetrics {
     turned_away: Counter<u64>,
     failed: Counter<u64>,
     handshakes: Counter<u64>,
+    key_exchanges: Counter<u64>,
     plain: Counter<u64>,
 }
 
@@ -81,6 +82,7 @@ impl ConnectionMetrics {
                 "Failures to accept a connection, for example because no file descriptors were left.",
             ),
             handshakes: counter(meter, "quorate_tls_handshakes", "TLS handshakes, by listener and result."),
+            key_exchanges: counter(meter, "quorate_tls_key_exchanges", "TLS key exchanges, by listener and group."),
             plain: counter(
                 meter,
                 "quorate_plain_connections",
@@ -139,6 +141,11 @@ impl ListenerMetrics {
         };
         let [listener] = &self.0.listener;
         self.0.listeners.handshakes.add(1, &[listener.clone(), KeyValue::new("result", result)]);
+    }
+
+    pub(crate) fn keys_exchanged(&self, group: &'static str) {
+        let [listener] = &self.0.listener;
+        self.0.listeners.key_exchanges.add(1, &[listener.clone(), KeyValue::new("group", group)]);
     }
 
     /// Counts a permitted plaintext connection, unless it comes from loopback.

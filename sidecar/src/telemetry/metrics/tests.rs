@@ -132,6 +132,7 @@ fn documented_metrics_match_the_served_metrics() {
     let tick = Duration::from_millis(1);
     metrics.connections.of("client").holds(1);
     metrics.connections.of("client").handshake_finished(Handshake::Made);
+    metrics.connections.of("client").keys_exchanged("X25519MLKEM768");
     metrics.tls.expires("clients", 1.0);
     metrics.tls.reloaded(true);
     metrics.tls.reload_failing(false);
