@@ -46,6 +46,9 @@
 //! | [`cache`] | [`Cache`] | A typed in-memory copy of a subtree |
 //! | [`shared`] | [`SharedValue`], [`Counter`] | Values that several processes update atomically |
 //!
+//! Most recipes are identified by a path. To name one by arbitrary text, such as a tenant or a URL, encode the text with
+//! [`lock::node_name`].
+//!
 //! A [`LockGuard`] or a [`Leadership`] represents what you hold, and dropping it releases the lock or the leadership. You
 //! can also lose it earlier, if the session expires or an operator deletes the node. [`Hold`] describes how to detect
 //! such a loss, and [`fence`] describes how to reject the writes of a holder that detects it too late.

@@ -39,8 +39,39 @@ impl<K: Display> From<K> for Keys {
     }
 }
 
-/// Returns the name of the node of a key.
-#[doc(hidden)]
+/// Encodes any text as one segment of a path, so that it can name an election, a semaphore or any other recipe.
+///
+/// ```
+/// # fn example(client: quorate::Client) -> quorate_recipes::Result<()> {
+/// use quorate_recipes::{Election, lock::node_name};
+///
+/// let path = format!("/leaders/{}", node_name("eu/acme.com"));
+/// let election = Election::builder(&client, path).build()?;
+/// # Ok(()) }
+/// ```
+///
+/// Different texts have different names. If the text comes from users, use the parent path for nothing else, because the
+/// text can name any of its children. [`Locks`](super::Locks) applies this function to its keys, so do not encode those.
+///
+/// # Format
+///
+/// The format is the same in every version. ASCII letters, digits, `-` and `_` are unchanged, and every other byte is
+/// percent-encoded. The empty text is `%`. A text of more than 255 bytes is `%sha256-` and its SHA-256 hash in
+/// hexadecimal, so it cannot be recovered from the name.
+///
+/// ```
+/// use quorate_recipes::lock::node_name;
+///
+/// assert_eq!(node_name("Order_42"), "Order_42");
+/// assert_eq!(node_name("eu/acme.com"), "eu%2Facme%2Ecom");
+/// assert_eq!(node_name(""), "%");
+/// assert_eq!(node_name("."), "%2E");
+/// assert_eq!(node_name(".."), "%2E%2E");
+/// assert!(node_name(&"a".repeat(256)).starts_with("%sha256-"));
+/// ```
+///
+/// A name has at most 765 bytes. That fits into the path of [`Partitions`](crate::Partitions), but the name of a single
+/// partition is limited to 100 bytes.
 pub fn node_name(key: &str) -> String {
     match key.len() {
         0 => "%".to_owned(),

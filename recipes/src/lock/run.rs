@@ -161,8 +161,8 @@ impl Locks {
     /// Returns the mutex of a key, for example to pass it to [`lock_all`](crate::lock_all).
     ///
     /// Any text is a valid key, and different keys have different locks. ASCII letters, digits, `-` and `_` appear in
-    /// the path unchanged, so Curator and [`Mutex::new`] share the locks of such keys. Other bytes are percent-encoded,
-    /// the empty key is `%`, and a key of more than 255 bytes is `%sha256-` and its hash.
+    /// the path unchanged, so Curator and [`Mutex::new`] share the locks of such keys. [`node_name`](super::node_name)
+    /// describes how other keys are encoded.
     pub fn mutex(&self, key: impl Display) -> Mutex {
         self.mutex_with(&self.client, &key.to_string())
     }

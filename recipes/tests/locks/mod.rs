@@ -17,6 +17,7 @@ mod lock;
 mod long_queues;
 mod loss;
 mod multi;
+mod names;
 mod other_runtimes;
 mod partition_failures;
 mod partitions;
