@@ -89,6 +89,17 @@ fn the_fencing_page_shows_the_statements_that_its_example_runs() {
 }
 
 #[test]
+fn the_advisories_in_the_reference_are_the_ignored_ones() {
+    let ids = |config: &str| -> Vec<Value> {
+        let config: Table = config.parse().unwrap();
+        config["advisories"]["ignore"].as_array().unwrap().iter().map(|entry| entry["id"].clone()).collect()
+    };
+    let page = Page::parse(&read("docs/reference/rust-api.md"));
+
+    assert_eq!(ids(page.block("toml").unwrap()), ids(&read("deny.toml")));
+}
+
+#[test]
 fn the_client_metrics_in_the_reference_are_the_recorded_ones() {
     let code: String = sources(&["sdk/src", "recipes/src"]).split_whitespace().collect();
     let page = read("docs/reference/metrics.md");
