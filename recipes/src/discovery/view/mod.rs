@@ -362,6 +362,14 @@ impl ServiceView {
     /// Returns a stream of changes to [`ServiceView::instances`], starting with an [`Added`](Change::Added) for each
     /// existing instance. There is no backlog: a slow consumer receives the difference between the last state that it
     /// saw and the latest one. The stream closes with the client.
+    ///
+    /// # Dead instances
+    ///
+    /// If most instances crash together, or any disappears soon after an outage, the view keeps them for its
+    /// [grace period](ServiceBuilder::grace), and this stream reports their removal only afterwards. That assumes a load
+    /// balancer that ejects unreachable instances, as [`Balancer`](crate::discovery::Balancer) does. Tonic's
+    /// `Channel::balance_channel` keeps sending calls to them. To feed such a balancer, build the view with
+    /// `.grace(Duration::ZERO)`. The view can then be empty after an outage, until the instances have registered again.
     pub fn changes(&self) -> impl Stream<Item = Change> + Send + Unpin + use<> {
         self.changes_after(Arc::default())
     }
