@@ -32,7 +32,7 @@ pub enum Error {
         /// The path of the node to create.
         path: String,
     },
-    /// The node does not have the expected version.
+    /// The node does not have the expected version or mzxid.
     BadVersion {
         /// The path of the node.
         path: String,
@@ -152,9 +152,10 @@ pub enum Error {
         /// Why the request was denied.
         message: String,
     },
-    /// A member rejected an [`Admin`](crate::Admin) request because of the ensemble's current state.
+    /// The ensemble's current state does not allow an [`Admin`](crate::Admin) request, or its feature level does not
+    /// allow an [mzxid condition](crate::Set::mzxid).
     Refused {
-        /// The server's explanation.
+        /// Why the request is not allowed.
         message: String,
     },
     /// The TLS handshake failed, or only one side uses TLS.
@@ -386,6 +387,16 @@ impl Error {
                 request()
             )),
         }
+    }
+
+    /// The error of a write that requires an mzxid, if the ensemble does not support that. `op` names the request.
+    pub(crate) fn mzxid_unsupported(op: &str) -> Self {
+        let message = format!(
+            "cannot send the {}: an mzxid condition needs feature level 9; upgrade all servers, then run \
+             `quorate upgrade finish`",
+            describe(op)
+        );
+        Self::Refused { message }
     }
 
     /// For released programs, a denial must remain `NoAuth`, which cannot gain a field. No valid path has a newline.

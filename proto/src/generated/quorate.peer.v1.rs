@@ -39,6 +39,11 @@ pub struct Command {
     pub answered: u64,
     #[prost(message, repeated, tag = "5")]
     pub identities: ::prost::alloc::vec::Vec<Identity>,
+    /// Set instead of `op`, so that a version that does not know conditions rejects the command. From feature level 9.
+    #[prost(message, optional, boxed, tag = "6")]
+    pub conditional: ::core::option::Option<
+        ::prost::alloc::boxed::Box<ConditionalWrite>,
+    >,
     #[prost(
         oneof = "command::Op",
         tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 30, 31, 32, 33, 34, 35, 36"
@@ -191,6 +196,21 @@ pub mod multi_op {
         #[prost(message, tag = "4")]
         Check(super::Check),
     }
+}
+/// A write that requires the mzxid of nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConditionalWrite {
+    /// Only its `op` is read, which is `set_data`, `delete` or `multi`.
+    #[prost(message, optional, boxed, tag = "1")]
+    pub write: ::core::option::Option<::prost::alloc::boxed::Box<Command>>,
+    /// One for each operation of a multi, in order. Otherwise, exactly one.
+    #[prost(message, repeated, tag = "2")]
+    pub conditions: ::prost::alloc::vec::Vec<Condition>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Condition {
+    #[prost(uint64, optional, tag = "1")]
+    pub mzxid: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenSession {

@@ -362,6 +362,12 @@ pub struct Request {
     /// action that has failed without a write. Servers before 0.4.0 ignore it.
     #[prost(message, optional, tag = "5")]
     pub action: ::core::option::Option<Action>,
+    /// Set instead of `op`, so that a server that does not know conditions rejects the request. Allowed only after
+    /// `ServerFrame.conditional_writes`.
+    #[prost(message, optional, boxed, tag = "6")]
+    pub conditional: ::core::option::Option<
+        ::prost::alloc::boxed::Box<ConditionalWrite>,
+    >,
     #[prost(
         oneof = "request::Op",
         tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 30, 31, 32, 40, 41, 42"
@@ -409,6 +415,23 @@ pub mod request {
         #[prost(message, tag = "42")]
         Close(super::CloseRequest),
     }
+}
+/// A write that requires the `mzxid` of nodes. Unlike a version, an mzxid does not repeat when a node is deleted and
+/// created again. An operation whose node has another mzxid fails with BAD_VERSION.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConditionalWrite {
+    /// Only its `op` is read, which must be `set_data`, `delete` without `leave`, or `transaction`.
+    #[prost(message, optional, boxed, tag = "1")]
+    pub write: ::core::option::Option<::prost::alloc::boxed::Box<Request>>,
+    /// One for each operation of a transaction, in order. Otherwise, exactly one.
+    #[prost(message, repeated, tag = "2")]
+    pub conditions: ::prost::alloc::vec::Vec<Condition>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Condition {
+    /// The mzxid that the node must have, in addition to the operation's version. Absent to accept any, and for a create.
+    #[prost(uint64, optional, tag = "1")]
+    pub mzxid: ::core::option::Option<u64>,
 }
 /// Names the purpose of a write. It does not affect the write, and is not replicated.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -838,6 +861,9 @@ pub struct ServerFrame {
     /// server. Servers before 0.5.0 would ignore those fields.
     #[prost(bool, tag = "3")]
     pub queue_commands: bool,
+    /// True from feature level 9. From then on, this stream accepts `Request.conditional`.
+    #[prost(bool, tag = "4")]
+    pub conditional_writes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerItem {

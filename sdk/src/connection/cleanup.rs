@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
-    model::path::{self, Namespace},
+    model::{
+        mzxid::ExpectedMzxid,
+        path::{self, Namespace},
+    },
     op::optional,
     retry::RetryPolicy,
 };
@@ -88,7 +91,7 @@ async fn release(core: &Arc<Core>, job: Job) -> Option<Job> {
         match error {
             Error::NoAuth { .. } => return Some(job),
             // Retrying cannot fix these errors.
-            Error::InvalidPath { .. } | Error::BadVersion { .. } | Error::NotEmpty { .. } => {
+            Error::InvalidPath { .. } | Error::BadVersion { .. } | Error::NotEmpty { .. } | Error::Refused { .. } => {
                 tracing::warn!(
                     release = ?job.release, %error,
                     "background deletion failed and is not retried, so the node may remain"
@@ -110,9 +113,10 @@ async fn try_release(core: &Arc<Core>, job: &Job) -> Result<()> {
 
 async fn try_part(core: &Arc<Core>, ns: &Namespace, target: &Target) -> Result<()> {
     match target {
-        Target::Node { path, version } => delete(core, ns.full(path)?, *version).await,
+        Target::Node { path, version, mzxid } => delete(core, ns.full(path)?, *version, *mzxid).await,
         Target::Entry(paths) => {
-            let deletions = paths.iter().map(|path| async move { delete(core, ns.full(path)?, -1).await });
+            let deletions =
+                paths.iter().map(|path| async move { delete(core, ns.full(path)?, -1, ExpectedMzxid::Any).await });
             join_all(deletions).await.into_iter().collect()
         }
         Target::Protected { parent, prefix } => {
@@ -122,15 +126,17 @@ async fn try_part(core: &Arc<Core>, ns: &Namespace, target: &Target) -> Result<(
                 return Ok(());
             };
             for name in list.names.iter().filter(|name| name.starts_with(prefix.as_str())) {
-                delete(core, path::join(&parent, name), -1).await?;
+                delete(core, path::join(&parent, name), -1, ExpectedMzxid::Any).await?;
             }
             Ok(())
         }
     }
 }
 
-async fn delete(core: &Arc<Core>, path: String, version: i32) -> Result<()> {
-    match core.request(Op::Delete(v1::DeleteRequest { path, version, leave: false })).await {
+async fn delete(core: &Arc<Core>, path: String, version: i32, mzxid: ExpectedMzxid) -> Result<()> {
+    let mut request = core.request(Op::Delete(v1::DeleteRequest { path, version, leave: false }));
+    request.expect_mzxids(&[mzxid]);
+    match request.await {
         Ok(_) | Err(Error::NoNode { .. }) => Ok(()),
         Err(error) => Err(error),
     }

@@ -17,7 +17,7 @@ use tokio_util::{
 use super::outbox::{Entry, Outbox, Shut, Waiter};
 use crate::{
     error::Result,
-    model::path::Namespace,
+    model::{mzxid::ExpectedMzxid, path::Namespace},
     runtime::wake_batcher::{WakeBatcher, wake_stream_soon},
 };
 
@@ -33,7 +33,7 @@ pub struct Release {
 
 #[derive(Debug, Clone)]
 pub(super) enum Target {
-    Node { path: String, version: i32 },
+    Node { path: String, version: i32, mzxid: ExpectedMzxid },
     Protected { parent: String, prefix: String },
     Entry(Arc<[String]>),
 }
@@ -41,7 +41,11 @@ pub(super) enum Target {
 impl Release {
     /// Deletes the node at `path`. The path must not be reused, or a retry may delete a newer node.
     pub fn node(path: impl Into<String>) -> Self {
-        Self { targets: vec![Target::Node { path: path.into(), version: -1 }] }
+        Self::node_with_mzxid(path, ExpectedMzxid::Any)
+    }
+
+    pub(crate) fn node_with_mzxid(path: impl Into<String>, mzxid: ExpectedMzxid) -> Self {
+        Self { targets: vec![Target::Node { path: path.into(), version: -1, mzxid }] }
     }
 
     /// Deletes the most recently added node only if it has this version. Has no effect on [`Release::protected`].

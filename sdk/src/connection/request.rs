@@ -14,7 +14,7 @@ use super::{
     core::Core,
     outbox::{Entry, Shut, Waiter},
 };
-use crate::{action, error::Result, runtime::wake_batcher::CallWaker, trace};
+use crate::{action, error::Result, model::mzxid::ExpectedMzxid, runtime::wake_batcher::CallWaker, trace};
 
 /// A request and its raw reply.
 pub(crate) struct ReplyFuture {
@@ -23,6 +23,7 @@ pub(crate) struct ReplyFuture {
     waker: CallWaker,
     span: Span,
     outlives_caller: bool,
+    mzxids: Vec<ExpectedMzxid>,
 }
 
 enum Stage {
@@ -34,7 +35,14 @@ enum Stage {
 impl Core {
     pub(crate) fn request(self: &Arc<Self>, op: Op) -> ReplyFuture {
         let waker = CallWaker::new(self.runtime.batcher());
-        ReplyFuture { core: self.clone(), stage: Stage::New(op), waker, span: Span::none(), outlives_caller: false }
+        ReplyFuture {
+            core: self.clone(),
+            stage: Stage::New(op),
+            waker,
+            span: Span::none(),
+            outlives_caller: false,
+            mzxids: Vec::new(),
+        }
     }
 }
 
@@ -44,12 +52,20 @@ impl ReplyFuture {
         self.outlives_caller = true;
     }
 
+    /// Sets the condition of each operation of a write.
+    pub(crate) fn expect_mzxids(&mut self, mzxids: &[ExpectedMzxid]) {
+        if mzxids.iter().any(|mzxid| *mzxid != ExpectedMzxid::Any) {
+            self.mzxids = mzxids.to_vec();
+        }
+    }
+
     /// Queues the request regardless of the in-flight limit, so that the first poll alone determines its order.
     fn send(&mut self, op: Op, cx: &Context<'_>) -> Result<Stage> {
         self.core.runtime.check_process()?;
         let (reply, result) = oneshot::channel();
         let mut entry = Entry::new(op, Waiter::Caller(reply));
         entry.outlives_caller = self.outlives_caller;
+        entry.mzxids = std::mem::take(&mut self.mzxids);
         entry.request.action = action::label(entry.op());
         if let Some(traceparent) = trace::current() {
             entry.request.traceparent = traceparent;

@@ -21,7 +21,8 @@ pub struct Stat {
     /// The zxid of the change that created the node. It increases with each creation, so it can serve as a fencing
     /// token.
     pub czxid: u64,
-    /// The zxid of the last data change.
+    /// The zxid of the last data change, or of the creation. It never repeats at one path, so a write can
+    /// [require it](crate::Set::mzxid).
     pub mzxid: u64,
     /// The zxid of the last creation or deletion of a direct child.
     pub pzxid: u64,
@@ -29,7 +30,7 @@ pub struct Stat {
     pub ctime_ms: i64,
     /// The leader's wall-clock time at the last data change, in milliseconds since the Unix epoch.
     pub mtime_ms: i64,
-    /// The number of data changes.
+    /// The number of data changes. It starts at 0 again if the node is deleted and created again.
     pub version: i32,
     /// The number of child creations and deletions.
     pub cversion: i32,

@@ -12,7 +12,7 @@ use quorate_proto::v1::{self, request::Op};
 use crate::{
     connection::{core::Core, request::ReplyFuture},
     error::{Error, Result},
-    model::path::Namespace,
+    model::{mzxid::ExpectedMzxid, path::Namespace},
 };
 
 /// The future of a [`Client`](crate::Client) operation, created by awaiting the operation's builder.
@@ -55,6 +55,14 @@ impl<'a, T> Call<'a, T> {
     pub(crate) fn outliving_caller(mut self) -> Self {
         if let CallKind::Single { request, .. } = &mut self.kind {
             request.outlive_caller();
+        }
+        self
+    }
+
+    /// Sets the condition of each operation of a single write.
+    pub(crate) fn expecting(mut self, mzxids: &[ExpectedMzxid]) -> Self {
+        if let CallKind::Single { request, .. } = &mut self.kind {
+            request.expect_mzxids(mzxids);
         }
         self
     }

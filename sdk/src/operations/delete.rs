@@ -13,7 +13,7 @@ use crate::{
     client::Client,
     connection::janitor::Release,
     error::{Error, Result},
-    model::path,
+    model::{mzxid::ExpectedMzxid, path},
 };
 
 /// The maximum number of requests in flight for one recursive delete.
@@ -24,7 +24,7 @@ const CONCURRENCY_MAX: usize = 64;
 /// # Errors
 ///
 /// Fails with [`Error::NoNode`] if the node does not exist, [`Error::NotEmpty`] if it has children, and
-/// [`Error::BadVersion`] if its version does not match. See [`Error`] for failures common to all requests.
+/// [`Error::BadVersion`] if its version or mzxid does not match. See [`Error`] for failures common to all requests.
 ///
 /// # Cancel safety
 ///
@@ -36,18 +36,52 @@ pub struct Delete<'a> {
     client: &'a Client,
     path: &'a str,
     version: i32,
+    mzxid: ExpectedMzxid,
     recursive: bool,
     guaranteed: bool,
 }
 
 impl<'a> Delete<'a> {
     pub(crate) fn new(client: &'a Client, path: &'a str) -> Self {
-        Self { client, path, version: -1, recursive: false, guaranteed: false }
+        Self { client, path, version: -1, mzxid: ExpectedMzxid::Any, recursive: false, guaranteed: false }
     }
 
     /// Deletes the node only if it has this version.
+    ///
+    /// A new node starts at version 0, so this also accepts a node that was deleted and created again after you read
+    /// it. [`Delete::mzxid`] detects that.
     pub fn version(mut self, version: i32) -> Self {
         self.version = version;
+        self
+    }
+
+    /// Deletes the node only if it has this [`Stat::mzxid`](crate::Stat::mzxid), so that it is the node that you read,
+    /// with the same data. If you also pass a version, both must match.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+    /// let claim = client.create("/claim").data("mine").await?;
+    /// client.delete("/claim").mzxid(claim.stat.mzxid).await?;
+    /// # ensemble.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The request fails as with [`Set::mzxid`](crate::Set::mzxid). With [`Delete::recursive`], it fails with
+    /// [`Error::BadArguments`], because the descendants would be deleted before the condition is checked.
+    pub fn mzxid(mut self, mzxid: u64) -> Self {
+        self.mzxid = ExpectedMzxid::Required(mzxid);
+        self
+    }
+
+    /// Like `mzxid`, but the condition is omitted below feature level 9. This is not a stable API.
+    #[doc(hidden)]
+    pub fn mzxid_if_supported(mut self, mzxid: u64) -> Self {
+        self.mzxid = ExpectedMzxid::IfSupported(mzxid);
         self
     }
 
@@ -60,8 +94,8 @@ impl<'a> Delete<'a> {
 
     /// Keeps retrying in the background, even in later sessions, if the deletion fails transiently or is cancelled.
     ///
-    /// Use this only for paths that are never reused, because a retry could delete a newer node. It cannot be combined
-    /// with [`Delete::recursive`].
+    /// A retry could delete a newer node, so add [`Delete::mzxid`] unless the path is never reused. This cannot be
+    /// combined with [`Delete::recursive`].
     pub fn guaranteed(mut self) -> Self {
         self.guaranteed = true;
         self
@@ -83,9 +117,9 @@ impl<'a> Delete<'a> {
         // Validate the path first, so that no useless release is queued.
         self.client.ns.full(self.path)?;
         let slot = self.client.janitor().reserve().await?;
-        let release = Release::node(self.path).version(self.version);
+        let release = Release::node_with_mzxid(self.path, self.mzxid).version(self.version);
         let guard = slot.on_drop(release);
-        let result = self.call(self.path, self.version).await;
+        let result = self.call(self.path, self.version).expecting(&[self.mzxid]).await;
         let settled = match &result {
             Ok(()) => true,
             Err(error) => error.definitely_not_applied() && !error.is_retryable(),
@@ -97,6 +131,11 @@ impl<'a> Delete<'a> {
     }
 
     async fn delete_recursive(self) -> Result<()> {
+        if self.mzxid != ExpectedMzxid::Any {
+            let message =
+                format!("cannot delete node {} with both `recursive` and `mzxid`; use only one of them", self.path);
+            return Err(Error::BadArguments { message });
+        }
         let in_this_session = self.client.core.in_this_session();
         for _ in 0..ROUNDS_MAX {
             // Collected breadth-first, so that the reverse order deletes children before parents.
@@ -151,6 +190,6 @@ impl<'a> IntoFuture for Delete<'a> {
         if self.recursive {
             return Call::composed(self.delete_recursive());
         }
-        self.call(self.path, self.version)
+        self.call(self.path, self.version).expecting(&[self.mzxid])
     }
 }

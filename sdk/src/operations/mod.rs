@@ -72,7 +72,7 @@ impl Client {
     /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
     /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
     /// let stat = client.set("/settings/color", "red").or_create().await?;
-    /// client.set("/settings/color", "blue").version(stat.version).await?;
+    /// client.set("/settings/color", "blue").mzxid(stat.mzxid).await?;
     /// # ensemble.shutdown().await;
     /// # Ok(()) }
     /// ```

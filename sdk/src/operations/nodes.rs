@@ -11,6 +11,7 @@ use crate::{
     error::{Error, Result},
     model::{
         acl::Acl,
+        mzxid::ExpectedMzxid,
         path::Namespace,
         stat::{Stat, stat_of},
     },
@@ -231,8 +232,8 @@ impl<'a> IntoFuture for GetAcl<'a> {
 ///
 /// # Errors
 ///
-/// Fails with [`Error::NoNode`] if the node does not exist, and [`Error::BadVersion`] if its version does not match.
-/// See [`Error`] for failures common to all requests.
+/// Fails with [`Error::NoNode`] if the node does not exist, and [`Error::BadVersion`] if its version or mzxid does not
+/// match. See [`Error`] for failures common to all requests.
 ///
 /// # Cancel safety
 ///
@@ -245,22 +246,61 @@ pub struct Set<'a> {
     path: &'a str,
     data: Bytes,
     version: i32,
+    mzxid: ExpectedMzxid,
     or_create: bool,
 }
 
 impl<'a> Set<'a> {
     pub(crate) fn new(client: &'a Client, path: &'a str, data: Bytes) -> Self {
-        Self { client, path, data, version: -1, or_create: false }
+        Self { client, path, data, version: -1, mzxid: ExpectedMzxid::Any, or_create: false }
     }
 
     /// Sets the data only if the node has this version.
+    ///
+    /// A new node starts at version 0, so this also accepts a node that was deleted and created again after you read
+    /// it. [`Set::mzxid`] detects that.
     pub fn version(mut self, version: i32) -> Self {
         self.version = version;
         self
     }
 
-    /// Creates the node, and its missing ancestors, if it does not exist. Cannot be combined with [`Set::version`],
-    /// which requires the node to exist.
+    /// Sets the data only if the node has this [`Stat::mzxid`], so that it is the node that you read, with the same data.
+    /// Changes to its ACL and its children do not count. If you also pass a version, both must match.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+    /// client.create("/claim").data("first").await?;
+    /// let read = client.get("/claim").await?;
+    /// client.delete("/claim").await?;
+    /// client.create("/claim").data("second").await?;
+    ///
+    /// let result = client.set("/claim", "first again").mzxid(read.stat.mzxid).await;
+    /// assert!(matches!(result, Err(quorate::Error::BadVersion { .. })));
+    /// # ensemble.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The request fails with [`Error::BadVersion`] if the node has another mzxid. If the ensemble's feature level is
+    /// below 9, it fails with [`Error::Refused`] and changes nothing.
+    pub fn mzxid(mut self, mzxid: u64) -> Self {
+        self.mzxid = ExpectedMzxid::Required(mzxid);
+        self
+    }
+
+    /// Like `mzxid`, but the condition is omitted below feature level 9. This is not a stable API.
+    #[doc(hidden)]
+    pub fn mzxid_if_supported(mut self, mzxid: u64) -> Self {
+        self.mzxid = ExpectedMzxid::IfSupported(mzxid);
+        self
+    }
+
+    /// Creates the node, and its missing ancestors, if it does not exist. Cannot be combined with [`Set::version`] or
+    /// [`Set::mzxid`], which require the node to exist.
     pub fn or_create(mut self) -> Self {
         self.or_create = true;
         self
@@ -275,6 +315,11 @@ impl<'a> Set<'a> {
         if self.version != -1 {
             let message =
                 format!("cannot set node {} with both `version` and `or_create`; use only one of them", self.path);
+            return Err(Error::BadArguments { message });
+        }
+        if self.mzxid != ExpectedMzxid::Any {
+            let message =
+                format!("cannot set node {} with both `mzxid` and `or_create`; use only one of them", self.path);
             return Err(Error::BadArguments { message });
         }
         let in_this_session = self.client.core.in_this_session();
@@ -303,7 +348,7 @@ impl<'a> IntoFuture for Set<'a> {
         if self.or_create {
             return Call::composed(self.set_or_create());
         }
-        Call::single(&self.client.core, &self.client.ns, self.op(), finish_stat)
+        Call::single(&self.client.core, &self.client.ns, self.op(), finish_stat).expecting(&[self.mzxid])
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     client::Client,
     error::{Error, Result},
-    model::{acl::Acl, path::Namespace, stat::Stat},
+    model::{acl::Acl, mzxid::ExpectedMzxid, path::Namespace, stat::Stat},
     op::mismatch,
 };
 
@@ -22,6 +22,7 @@ use crate::{
 pub struct TxnOp {
     path: String,
     action: Action,
+    mzxid: ExpectedMzxid,
     /// The error of an option that does not apply to the action, reported on commit.
     misfit: Option<&'static str>,
 }
@@ -36,7 +37,7 @@ enum Action {
 
 impl TxnOp {
     fn new(path: impl Into<String>, action: Action) -> Self {
-        Self { path: path.into(), action, misfit: None }
+        Self { path: path.into(), action, mzxid: ExpectedMzxid::Any, misfit: None }
     }
 
     /// Requires that the node exists and has this version; -1 accepts any version.
@@ -60,10 +61,33 @@ impl TxnOp {
     }
 
     /// Requires that the node has this version. Valid for set, delete and check operations.
+    ///
+    /// A new node starts at version 0, so this also accepts a node that was deleted and created again after you read
+    /// it. [`TxnOp::mzxid`] detects that.
     pub fn version(mut self, at: i32) -> Self {
         match &mut self.action {
             Action::Check { version } | Action::Set { version, .. } | Action::Delete { version } => *version = at,
             Action::Create(_) => self.misfit = Some("`version` does not apply to a create operation; remove it"),
+        }
+        self
+    }
+
+    /// Requires that the node has this [`Stat::mzxid`]. Valid for set, delete and check operations. See [`Txn::mzxid`]
+    /// for an example and the errors.
+    pub fn mzxid(self, mzxid: u64) -> Self {
+        self.expecting(ExpectedMzxid::Required(mzxid))
+    }
+
+    /// Like `mzxid`, but the condition is omitted below feature level 9. This is not a stable API.
+    #[doc(hidden)]
+    pub fn mzxid_if_supported(self, mzxid: u64) -> Self {
+        self.expecting(ExpectedMzxid::IfSupported(mzxid))
+    }
+
+    fn expecting(mut self, mzxid: ExpectedMzxid) -> Self {
+        match self.action {
+            Action::Check { .. } | Action::Set { .. } | Action::Delete { .. } => self.mzxid = mzxid,
+            Action::Create(_) => self.misfit = Some("`mzxid` does not apply to a create operation; remove it"),
         }
         self
     }
@@ -123,8 +147,8 @@ impl TxnOp {
 
 /// A list of operations that are applied atomically, under one zxid. Created by [`Client::txn`].
 ///
-/// Each operation sees the effects of the preceding ones. The `mode`, `acl`, `ttl` and `version` methods modify the
-/// most recently added operation.
+/// Each operation sees the effects of the preceding ones. The `mode`, `acl`, `ttl`, `version` and `mzxid` methods
+/// modify the most recently added operation.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -202,9 +226,32 @@ impl Txn {
         self
     }
 
-    /// Makes the last operation require this version.
+    /// Makes the last operation require this version. Unlike [`Txn::mzxid`], this also accepts a node that was deleted and
+    /// created again.
     pub fn version(self, version: i32) -> Self {
         self.last(|op| op.version(version))
+    }
+
+    /// Makes the last operation require this [`Stat::mzxid`], so that its node is the one that you read, with the same
+    /// data. A node that an earlier operation of the transaction has set or created no longer matches.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let ensemble = quorate_sidecar::testing::TestEnsemble::start(1).await?;
+    /// # let client = quorate::Client::builder(ensemble.endpoints()).connect().await?;
+    /// let claim = client.create("/claim").data("mine").await?;
+    /// client.txn().check("/claim", -1).mzxid(claim.stat.mzxid).create("/result", "done").commit().await?;
+    /// # ensemble.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The operation fails with [`Error::BadVersion`] if the node has another mzxid. If the ensemble's feature level is
+    /// below 9, the commit fails with [`Error::Refused`] and changes nothing.
+    pub fn mzxid(self, mzxid: u64) -> Self {
+        self.last(|op| op.mzxid(mzxid))
     }
 
     /// Sets the create mode of the last operation, which must be a create.
@@ -247,15 +294,16 @@ impl Txn {
         if self.stray {
             return Err(Error::BadArguments {
                 message:
-                    "cannot commit the transaction: `version`, `mode`, `acl` or `ttl` was called before the first \
-                          operation; call it after the operation that it modifies"
+                    "cannot commit the transaction: `version`, `mzxid`, `mode`, `acl` or `ttl` was called before the \
+                          first operation; call it after the operation that it modifies"
                         .into(),
             });
         }
         let client = self.client;
+        let mzxids: Vec<_> = self.ops.iter().map(|op| op.mzxid).collect();
         let ops = self.ops.into_iter().map(|op| op.wire(&client)).collect::<Result<Vec<_>>>();
         let op = ops.map(|ops| request::Op::Transaction(v1::TransactionRequest { ops }));
-        Call::single(&client.core, &client.ns, op, finish_txn).await
+        Call::single(&client.core, &client.ns, op, finish_txn).expecting(&mzxids).await
     }
 }
 

@@ -4,6 +4,8 @@ mod calls;
 mod connector;
 mod ensemble;
 mod moving;
+mod mzxid;
+mod mzxid_races;
 mod other_ensemble;
 mod peer;
 mod runtime;

@@ -189,6 +189,16 @@ impl Conn {
     }
 
     pub(crate) async fn attached_as(&self, session_id: u64, next_write: u64) {
+        self.say([self.attached_item(session_id, next_write)]).await;
+    }
+
+    /// Like [`Conn::attached`], as a member of an ensemble at feature level 9.
+    pub(crate) async fn attached_with_conditional_writes(&self, next_write: u64) {
+        let frame = v1::ServerFrame { conditional_writes: true, ..frame([self.attached_item(7, next_write)]) };
+        self.replies.send(Ok(frame)).await.unwrap();
+    }
+
+    fn attached_item(&self, session_id: u64, next_write: u64) -> Item {
         let attached = v1::Attached {
             key: Some(v1::SessionKey { session_id, password: vec![session_id as u8; 16].into() }),
             timeout_ms: self.attach.timeout_ms,
@@ -200,7 +210,7 @@ impl Conn {
             frame_bytes_max: 1024 * 1024,
             ensemble_id: 0,
         };
-        self.say([Item::Attached(attached)]).await;
+        Item::Attached(attached)
     }
 
     /// Fails the stream with `status`.

@@ -20,7 +20,7 @@ pub(super) struct Eviction {
 impl Eviction {
     /// Call this before the write is applied. Returns `None` unless its first node is a contender.
     pub(super) fn of(op: &Op, tree: &Tree) -> Option<Self> {
-        let Op::Multi(ops) = op else { return None };
+        let Op::Multi(ops) = op.without_conditions() else { return None };
         let MultiOp::Delete(first) = ops.first()? else { return None };
         contender(name_of(&first.path))?;
         let (data, stat) = tree.get(&first.path, &[Identity::superuser()]).ok()?;

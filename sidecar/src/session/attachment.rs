@@ -448,13 +448,13 @@ impl Attachment {
     /// Whether a write is allowed despite a nearly full disk. Deleting existing nodes is, because it may release a
     /// lock. The number of such writes is finite, because no nodes are being created.
     fn frees_space(&self, op: &Op) -> bool {
-        self.sessions.replica.read(|tree| match op {
+        self.sessions.replica.read(|tree| match op.without_conditions() {
             Op::Delete(Delete { path, .. }) | Op::Leave { path } => tree.contains(path),
             Op::Multi(ops) => {
                 let exists = |op: &MultiOp| matches!(op, MultiOp::Delete(delete) if tree.contains(&delete.path));
                 !ops.is_empty() && ops.iter().all(exists)
             }
-            Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Join(_) | not_a_write!() => false,
+            Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Join(_) | Op::Conditional(_) | not_a_write!() => false,
         })
     }
 

@@ -106,6 +106,7 @@ fn ephemerals(op: &Op) -> impl Iterator<Item = &Create> {
         Op::Join(_) if is_injected("join-during-the-lease-wait") => (None, &[][..]),
         Op::Create(create) | Op::Join(Join { first: create, .. }) => (Some(create), &[][..]),
         Op::Multi(parts) => (None, &parts[..]),
+        Op::Conditional(conditional) => return ephemerals(conditional.write()),
         Op::SetData(_) | Op::SetAcl(_) | Op::Delete(_) | Op::Leave { .. } | not_a_write!() => (None, &[][..]),
     };
     let parts = parts.iter().filter_map(|part| if let MultiOp::Create(create) = part { Some(create) } else { None });

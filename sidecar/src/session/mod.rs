@@ -12,7 +12,7 @@
 
 use std::{num::NonZeroU32, sync::Arc};
 
-use quorate_tree::{QUEUE_LEVEL, SessionId, Tree};
+use quorate_tree::{SessionId, Tree};
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -150,9 +150,9 @@ impl Sessions {
         &self.limits
     }
 
-    /// Whether the feature level has the commands that join and leave a wait queue.
-    pub(crate) fn has_queue_commands(&self) -> bool {
-        self.replica.read(Tree::level) >= QUEUE_LEVEL
+    /// The feature level of this server's replica.
+    pub(crate) fn level(&self) -> u32 {
+        self.replica.read(Tree::level)
     }
 
     /// Whether this member has been out of contact with a leader that has a quorum.

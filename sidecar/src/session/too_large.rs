@@ -39,6 +39,7 @@ impl TooLarge {
                 MultiOp::SetData(set) => check(&set.path, &set.data),
                 MultiOp::Delete(_) | MultiOp::Check(_) => None,
             }),
+            Op::Conditional(conditional) => Self::value(conditional.write()),
             Op::SetAcl(_) | Op::Delete(_) | Op::Leave { .. } | not_a_write!() => None,
         }
     }

@@ -240,6 +240,7 @@ impl Audit {
         ungranted: Option<&Refused>,
         zxid: Zxid,
     ) {
+        let op = op.without_conditions();
         let is_refused = refused.is_some_and(|refused| refused.reason == Refusal::NoAuth);
         let tell = |name, path, by_rules| {
             let result = match refused {
@@ -288,13 +289,14 @@ impl Audit {
                     tell("transaction", Some(path_of(part)), by_rules && blamed == Some(nth));
                 }
             }
-            not_a_write!() => {}
+            Op::Conditional(_) | not_a_write!() => {}
         }
     }
 
     /// Records the operator action of a committed write. The entry has the path that the write has changed first,
     /// because the description of the action is not verified.
     pub(crate) fn acted(&self, author: &Author, action: &Action, op: &Op, refused: Option<&Refused>, zxid: Zxid) {
+        let op = op.without_conditions();
         let result = match refused.map(|refused| refused.reason) {
             None => "done",
             // The client has lost a race, and either retries or finds that there is nothing left to do.
@@ -308,7 +310,7 @@ impl Audit {
             Op::SetData(set) => Some(set.path.as_str()),
             Op::Delete(Delete { path, .. }) | Op::Leave { path } => Some(path.as_str()),
             Op::Multi(parts) => parts.iter().find(|part| !matches!(part, MultiOp::Check(_))).map(path_of),
-            Op::SetAcl(_) | not_a_write!() => None,
+            Op::SetAcl(_) | Op::Conditional(_) | not_a_write!() => None,
         };
         self.write(Level::Access, || Entry {
             about: Some(action.about.clone()),

@@ -204,6 +204,7 @@ impl Access {
                 let failed = ops.iter().position(|op| !grants(of_part(op)))?;
                 Some(Refused { reason: Refusal::NoAuth, failed_op: Some(failed as u32) })
             }
+            Op::Conditional(conditional) => self.ungranted_part(identities, conditional.write()),
             // These commands concern the author's own session, or are authorized by the proposing member.
             Op::Leave { .. } | not_a_write!() => None,
         }
@@ -426,6 +427,8 @@ mod tests {
         assert_eq!(failed(&Op::Create(closed)), Some(None));
         assert_eq!(failed(&Op::SetAcl(SetAcl { path: "/a/b".into(), acl: vec![], version: -1 })), Some(None));
         assert_eq!(failed(&Op::SetData(set("/r"))), Some(None));
+        let conditional = crate::Conditional::new(Op::SetData(set("/r")), vec![Some(Zxid(1))]).unwrap();
+        assert_eq!(failed(&Op::Conditional(conditional)), Some(None));
         assert_eq!(failed(&Op::Delete(delete("/a/b"))), None);
         assert_eq!(failed(&multi(check("/r"))), None);
         assert_eq!(failed(&multi(check("/a"))), Some(Some(2)));

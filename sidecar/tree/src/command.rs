@@ -161,6 +161,20 @@ pub enum Op {
     /// [`OBSERVER_LANES_MAX`](crate::OBSERVER_LANES_MAX) streams, the oldest is closed. Fails with `BadArguments` below
     /// feature level 4.
     EnrolObserver,
+    /// Applies a set, a delete or a multi. An operation whose node does not have the required mzxid fails with
+    /// `BadVersion`. Fails with `BadArguments` below feature level 9.
+    Conditional(Conditional),
+}
+
+impl Op {
+    /// Returns the write of an [`Op::Conditional`], and any other operation as it is.
+    #[must_use]
+    pub fn without_conditions(&self) -> &Self {
+        match self {
+            Self::Conditional(conditional) => conditional.write(),
+            other => other,
+        }
+    }
 }
 
 /// A pattern for every [`Op`] that is not a client's write. Unlike `_`, it makes the compiler report a match that misses a
@@ -287,6 +301,50 @@ pub enum MultiOp {
     Delete(Delete),
     /// Requires that a node exists and has a version.
     Check(Check),
+}
+
+/// A set, a delete or a multi, and the mzxid that each of its operations requires. Unlike a version, an mzxid does not
+/// repeat when a node is deleted and created again.
+///
+/// ```
+/// use quorate_tree::{Conditional, Delete, Op, Zxid};
+///
+/// let delete = Op::Delete(Delete { path: "/claim".into(), version: -1 });
+/// let conditional = Conditional::new(delete, vec![Some(Zxid(7))]).expect("a delete has one operation");
+/// let op = Op::Conditional(conditional);
+/// ```
+#[derive(Clone, Debug, PartialEq)]
+pub struct Conditional {
+    write: Box<Op>,
+    mzxids: Vec<Option<Zxid>>,
+}
+
+impl Conditional {
+    /// Adds conditions to a write. `mzxids` has one element for each operation, which is `None` to accept any mzxid.
+    ///
+    /// Returns `None` for another kind of write or number of elements, or if a create has a condition.
+    #[must_use]
+    pub fn new(write: Op, mzxids: Vec<Option<Zxid>>) -> Option<Self> {
+        let applies = |(op, mzxid): (&MultiOp, &Option<Zxid>)| mzxid.is_none() || !matches!(op, MultiOp::Create(_));
+        let is_valid = match &write {
+            Op::SetData(_) | Op::Delete(_) => mzxids.len() == 1,
+            Op::Multi(ops) => mzxids.len() == ops.len() && ops.iter().zip(&mzxids).all(applies),
+            _ => false,
+        };
+        is_valid.then(|| Self { write: Box::new(write), mzxids })
+    }
+
+    /// Returns the write without its conditions.
+    #[must_use]
+    pub fn write(&self) -> &Op {
+        &self.write
+    }
+
+    /// Returns the mzxid that each operation requires.
+    #[must_use]
+    pub fn mzxids(&self) -> &[Option<Zxid>] {
+        &self.mzxids
+    }
 }
 
 /// A container or TTL node that the leader has found to be due for deletion.

@@ -45,6 +45,7 @@ impl Tree {
                 MultiOp::Delete(op) => delete(&op.path),
                 MultiOp::Check(op) => self.explain_denied_read(AccessRequest::Read(&op.path), identities),
             },
+            Op::Conditional(conditional) => self.explain_denied_write(conditional.write(), failed_op, identities),
             Op::Leave { .. } | not_a_write!() => None,
         }
     }

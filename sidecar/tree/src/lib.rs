@@ -43,8 +43,8 @@ pub use crate::{
     beginning::Beginning,
     change::{Change, SessionEnd},
     command::{
-        Author, Check, Command, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Join, MultiOp, Op, Reap, SetAcl,
-        SetData, StreamPosition, WriteNumber,
+        Author, Check, Command, Conditional, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Join, MultiOp, Op, Reap,
+        SetAcl, SetData, StreamPosition, WriteNumber,
     },
     denial::requester_name,
     history::record_author,
@@ -90,10 +90,14 @@ pub const RULES: u32 = 2;
 /// 6. The history of settings has the grants and quota of the settings, and its records name their true authors.
 /// 7. One command to join a wait queue ([`Op::Join`]), and one to leave it ([`Op::Leave`]).
 /// 8. The sequence numbers of a wait queue wrap while it is empty, and never get an eleventh digit.
-pub const LEVEL_MAX: u32 = 8;
+/// 9. A set, a delete and a check can require the mzxid of their node ([`Op::Conditional`]).
+pub const LEVEL_MAX: u32 = 9;
 
 /// The feature level that observers require.
 pub const OBSERVER_LEVEL: u32 = 4;
+
+/// The feature level of [`Op::Conditional`].
+pub const CONDITIONAL_LEVEL: u32 = 9;
 
 /// The feature level from which the rules for the history of settings apply.
 const HISTORY_LEVEL: u32 = 6;

@@ -95,6 +95,7 @@ impl Tree {
                 })
             }
             Op::Join(join) => self.growth_of_join(join),
+            Op::Conditional(conditional) => self.growth(conditional.write(), session),
             Op::Delete(_) | Op::Leave { .. } | not_a_write!() => Growth::default(),
         }
     }

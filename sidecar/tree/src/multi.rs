@@ -1,25 +1,26 @@
 //! Multis: their operations are applied in sequence, and rolled back if one of them fails.
 
 use crate::{
-    MultiOp, Outcome, Refusal, Refused, Reply, Tree,
+    MultiOp, Outcome, Refusal, Refused, Reply, Tree, Zxid,
     path::parent_of,
     state::node::{Kind, Life, Node, Retention},
     work::{Undo, Work},
 };
 
 impl Tree {
-    pub(crate) fn multi(&mut self, ops: &[MultiOp], work: &mut Work<'_>) -> Outcome {
+    pub(crate) fn multi(&mut self, ops: &[MultiOp], mzxids: &[Option<Zxid>], work: &mut Work<'_>) -> Outcome {
         if ops.len() > self.limits.multi_ops_max {
             return Err(Refusal::LimitExceeded.into());
         }
         work.undo = Some(Vec::new());
         let mut replies = Vec::with_capacity(ops.len());
         for (index, op) in ops.iter().enumerate() {
+            let mzxid = mzxids.get(index).copied().flatten();
             let result = match op {
                 MultiOp::Create(create) => self.create(create, work),
-                MultiOp::SetData(set) => self.set_data(set, work),
-                MultiOp::Delete(delete) => self.delete(delete, work),
-                MultiOp::Check(check) => self.check(check, work),
+                MultiOp::SetData(set) => self.set_data(set, mzxid, work),
+                MultiOp::Delete(delete) => self.delete(delete, mzxid, work),
+                MultiOp::Check(check) => self.check(check, mzxid, work),
             };
             match result {
                 Ok(reply) => replies.push(reply),

@@ -108,6 +108,7 @@ impl Tree {
                 MultiOp::Delete(_) | MultiOp::Check(_) => None,
             })),
             Op::Join(join) => vec![parent_of(&join.first.path)],
+            Op::Conditional(conditional) => self.parents_written_by(conditional.write()),
             Op::Delete(_) | Op::Leave { .. } | not_a_write!() => Vec::new(),
         };
         paths.retain(|path| {

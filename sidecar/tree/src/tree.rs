@@ -218,7 +218,8 @@ impl Tree {
             | Op::Delete(_)
             | Op::Multi(_)
             | Op::Join(_)
-            | Op::Leave { .. } => {
+            | Op::Leave { .. }
+            | Op::Conditional(_) => {
                 unreachable!("these are writes")
             }
         }

@@ -2,8 +2,8 @@
 //! error precedence. The operations of a multi are applied in sequence, and rolled back if one fails.
 
 use crate::{
-    AccessMode, Acl, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal, Reply, SessionEnd,
-    SessionId, SetAcl, SetData, Tree, Zxid,
+    AccessMode, Acl, CONDITIONAL_LEVEL, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal,
+    Reply, SessionEnd, SessionId, SetAcl, SetData, Tree, Zxid,
     acl::{self, Permissions},
     not_a_write,
     path::{self, name_of, parent_of},
@@ -27,14 +27,22 @@ impl Tree {
         {
             return Err(refused);
         }
+        self.execute(op, &[], work)
+    }
+
+    /// `mzxids` has the condition of each operation, or is empty.
+    fn execute(&mut self, op: &Op, mzxids: &[Option<Zxid>], work: &mut Work<'_>) -> Outcome {
+        let mzxid = mzxids.first().copied().flatten();
         match op {
             Op::Create(create) => Ok(self.create(create, work)?),
-            Op::SetData(set) => Ok(self.set_data(set, work)?),
+            Op::SetData(set) => Ok(self.set_data(set, mzxid, work)?),
             Op::SetAcl(set) => Ok(self.set_acl(set, work)?),
-            Op::Delete(delete) => Ok(self.delete(delete, work)?),
-            Op::Multi(ops) => self.multi(ops, work),
+            Op::Delete(delete) => Ok(self.delete(delete, mzxid, work)?),
+            Op::Multi(ops) => self.multi(ops, mzxids, work),
             Op::Join(join) => Ok(self.join(join, work)?),
             Op::Leave { path } => Ok(self.leave(path, work)?),
+            Op::Conditional(_) if self.level() < CONDITIONAL_LEVEL => Err(Refusal::BadArguments.into()),
+            Op::Conditional(conditional) => self.execute(conditional.write(), conditional.mzxids(), work),
             not_a_write!() => unreachable!("these are not writes of clients"),
         }
     }
@@ -123,7 +131,12 @@ impl Tree {
         Ok(Reply::Created { path, stat: self.nodes.stat(id) })
     }
 
-    pub(crate) fn set_data(&mut self, set: &SetData, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+    pub(crate) fn set_data(
+        &mut self,
+        set: &SetData,
+        mzxid: Option<Zxid>,
+        work: &mut Work<'_>,
+    ) -> Result<Reply, Refusal> {
         if set.data.as_ref().is_some_and(|data| data.len() > self.limits.node_bytes_max) {
             return Err(Refusal::LimitExceeded);
         }
@@ -135,6 +148,7 @@ impl Tree {
         let more_bytes = data.bytes() - node.data.bytes();
         let passed = self.check_quota(&set.path, 0, more_bytes)?;
         check_version(set.version, node.version)?;
+        check_mzxid(mzxid, node.mzxid)?;
 
         let mzxid = node.mzxid;
         let mtime_ms = node.mtime_ms;
@@ -174,7 +188,12 @@ impl Tree {
         Ok(Reply::Stat(self.nodes.stat(id)))
     }
 
-    pub(crate) fn delete(&mut self, delete: &Delete, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+    pub(crate) fn delete(
+        &mut self,
+        delete: &Delete,
+        mzxid: Option<Zxid>,
+        work: &mut Work<'_>,
+    ) -> Result<Reply, Refusal> {
         if is_malformed(&delete.path) || RESERVED.contains(&delete.path.as_str()) {
             return Err(Refusal::BadArguments);
         }
@@ -189,6 +208,7 @@ impl Tree {
         let id = self.nodes.child(parent, name_of(&delete.path)).ok_or(Refusal::NoNode)?;
         let node = self.nodes.get(id);
         check_version(delete.version, node.version)?;
+        check_mzxid(mzxid, node.mzxid)?;
         if node.child_count() > 0 {
             return Err(Refusal::NotEmpty);
         }
@@ -208,15 +228,18 @@ impl Tree {
         match op {
             Op::Delete(delete) => is_own(delete),
             Op::Multi(ops) => ops.iter().all(|op| matches!(op, MultiOp::Delete(delete) if is_own(delete))),
+            Op::Conditional(conditional) => self.releases_own_nodes(conditional.write(), session),
             Op::Leave { .. } => true,
             Op::Create(_) | Op::SetData(_) | Op::SetAcl(_) | Op::Join(_) | not_a_write!() => false,
         }
     }
 
-    pub(crate) fn check(&mut self, check: &Check, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+    pub(crate) fn check(&mut self, check: &Check, mzxid: Option<Zxid>, work: &mut Work<'_>) -> Result<Reply, Refusal> {
         let id = self.find_valid(&check.path)?;
         self.check_access(id, Permissions::READ, work)?;
-        check_version(check.version, self.nodes.get(id).version)?;
+        let node = self.nodes.get(id);
+        check_version(check.version, node.version)?;
+        check_mzxid(mzxid, node.mzxid)?;
         Ok(Reply::Done)
     }
 
@@ -441,6 +464,10 @@ fn ttl(ttl_ms: u64) -> Result<Kind, Refusal> {
 /// Checks an expected version, where -1 matches any.
 fn check_version(wanted: i32, found: i32) -> Result<(), Refusal> {
     if wanted == -1 || wanted == found { Ok(()) } else { Err(Refusal::BadVersion) }
+}
+
+fn check_mzxid(wanted: Option<Zxid>, found: Zxid) -> Result<(), Refusal> {
+    if wanted.is_none_or(|wanted| wanted == found) { Ok(()) } else { Err(Refusal::BadVersion) }
 }
 
 #[cfg(test)]

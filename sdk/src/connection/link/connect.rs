@@ -415,6 +415,7 @@ impl Link {
             })
             .collect();
         setup.extend(self.core.watches.rearm());
+        self.core.outbox.flight().has_conditional_writes = rest.conditional_writes;
         self.core.outbox.open(&attached, setup).map_err(StreamEnd::Lost)?;
         *self.core.last_failure.write() = None;
         self.is_unconfirmed = true;

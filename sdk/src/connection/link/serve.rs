@@ -274,6 +274,7 @@ impl Link {
         let mut answered = None;
         let waker = {
             let mut flight = core.outbox.flight();
+            flight.has_conditional_writes |= frame.conditional_writes;
             for item in frame.items {
                 end = match item.item {
                     Some(Item::Reply(reply)) => match flight.settle(reply) {

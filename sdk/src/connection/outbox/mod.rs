@@ -35,6 +35,7 @@ use super::janitor::FirstAttempt;
 use crate::{
     clock::{BootInstant, Clock},
     error::{Error, LostReason, Result},
+    model::mzxid::ExpectedMzxid,
     op,
 };
 
@@ -44,6 +45,8 @@ const FRAME_REQUESTS_MAX: usize = 256;
 const FRAME_BYTES_SOFT_MAX: usize = 256 * 1024;
 /// The maximum that sequence numbers and tags add to a request.
 const REQUEST_OVERHEAD_BYTES: usize = 48;
+/// The maximum that the condition of one operation adds to a request, including the message that wraps them all.
+const CONDITION_BYTES: usize = 24;
 /// Field 2 of `ClientFrame`, length-delimited.
 const REQUESTS_TAG: u8 = 0x12;
 
@@ -65,12 +68,14 @@ pub(crate) struct Entry {
     pub(crate) submitted: Instant,
     /// Whether the request is sent even if its caller has cancelled.
     pub(crate) outlives_caller: bool,
+    /// The condition of each operation of a write, or empty if none has one.
+    pub(crate) mzxids: Vec<ExpectedMzxid>,
 }
 
 impl Entry {
     pub(crate) fn new(op: Op, waiter: Waiter) -> Self {
         let request = v1::Request { op: Some(op), ..v1::Request::default() };
-        Self { request, waiter, submitted: Instant::now(), outlives_caller: false }
+        Self { request, waiter, submitted: Instant::now(), outlives_caller: false, mzxids: Vec::new() }
     }
 
     pub(crate) fn op(&self) -> &Op {
@@ -92,6 +97,19 @@ impl Entry {
         !self.is_numbered()
             && !self.outlives_caller
             && matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
+    }
+
+    fn requires_mzxid(&self) -> bool {
+        self.mzxids.iter().any(|mzxid| matches!(mzxid, ExpectedMzxid::Required(_)))
+    }
+
+    /// The request with its conditions. It has no `op`, so that an older server rejects it instead of ignoring them.
+    fn conditional_request(&self) -> v1::Request {
+        let mut request = self.request.clone();
+        let write = Some(Box::new(v1::Request { op: request.op.take(), ..v1::Request::default() }));
+        let conditions = self.mzxids.iter().map(|mzxid| v1::Condition { mzxid: mzxid.value() }).collect();
+        request.conditional = Some(Box::new(v1::ConditionalWrite { write, conditions }));
+        request
     }
 
     pub(crate) fn complete(self, result: Result<v1::Reply>) {
@@ -146,6 +164,8 @@ pub(crate) struct Flight {
     stream: u64,
     /// Whether the session is attached, so that requests may be sent.
     open: bool,
+    /// Whether the server of this stream has announced that writes may require an mzxid.
+    pub(crate) has_conditional_writes: bool,
     sent: VecDeque<Entry>,
     /// The total cost of `sent`.
     in_flight: u64,
@@ -445,7 +465,7 @@ impl Outbox {
 
 impl Flight {
     /// Moves entries from the front of `batch` to `sent` and encodes them, until the frame is large enough.
-    /// Also returns those that are not sent: abandoned ones, and those too large.
+    /// Also returns those that are not sent: abandoned ones, and those that are too large or not supported.
     fn encode(&mut self, batch: &mut VecDeque<Entry>, clock: &Clock) -> (Bytes, Vec<(Entry, Option<Error>)>) {
         let mut frame = BytesMut::with_capacity((self.frame_bytes + self.frame_bytes / 4).max(512));
         let mut refused = Vec::new();
@@ -465,7 +485,18 @@ impl Flight {
                 refused.push((entry, None));
                 continue;
             }
-            let bytes = entry.request.encoded_len() + REQUEST_OVERHEAD_BYTES;
+            // A number from `next_write` on was not consumed, and an earlier write may have been declined since.
+            let is_consumed = (1..self.next_write).contains(&entry.request.write);
+            if !self.has_conditional_writes {
+                if !entry.requires_mzxid() {
+                    entry.mzxids.clear();
+                } else if !is_consumed {
+                    let error = Error::mzxid_unsupported(op::name(entry.op()));
+                    refused.push((entry, Some(error)));
+                    continue;
+                }
+            }
+            let bytes = entry.request.encoded_len() + REQUEST_OVERHEAD_BYTES + entry.mzxids.len() * CONDITION_BYTES;
             if bytes > self.frame_bytes_max && !entry.is_numbered() {
                 let error = Error::RequestTooLarge { bytes, bytes_max: self.frame_bytes_max };
                 refused.push((entry, Some(error)));
@@ -477,15 +508,18 @@ impl Flight {
                 batch.push_front(entry);
                 break;
             }
-            // A number from `next_write` on was not consumed, and an earlier write may have been declined since.
-            if !(1..self.next_write).contains(&entry.request.write) && op::is_write(entry.op()) {
+            if !is_consumed && op::is_write(entry.op()) {
                 entry.request.write = self.next_write;
                 self.next_write += 1;
             }
             entry.request.seq = self.next_seq;
             entry.request.answered = self.answered;
             self.next_seq += 1;
-            put(&mut frame, &entry.request);
+            if entry.mzxids.is_empty() {
+                put(&mut frame, &entry.request);
+            } else {
+                put(&mut frame, &entry.conditional_request());
+            }
             self.in_flight += entry.cost();
             self.sent.push_back(entry);
         }

@@ -13,8 +13,8 @@ use prost::{
 };
 use quorate_proto::peer;
 use quorate_tree::{
-    AccessRules, Acl, Author, Check, Command, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX, MemberId, MultiOp,
-    Op, Permissions, Reap, SessionId, SetAcl, SetData, StreamPosition, WriteNumber, Zxid,
+    AccessRules, Acl, Author, Check, Command, Conditional, Create, CreateMode, Delete, Identity, Join, LEVEL_MAX,
+    MemberId, MultiOp, Op, Permissions, Reap, SessionId, SetAcl, SetData, StreamPosition, WriteNumber, Zxid,
 };
 
 /// The batch format version. When you raise it, also raise the handshake format (`identity/handshake.rs`), so that
@@ -35,6 +35,8 @@ pub(crate) enum CommandError {
     Unknown { what: &'static str, number: u64 },
     #[error("proposal of {bytes} bytes exceeds the limit of {PROPOSAL_BYTES_MAX} bytes")]
     TooLarge { bytes: usize },
+    #[error("the conditions of a write do not match its operations")]
+    Conditions,
     #[error("only the leader may propose to {0}")]
     LeadersOwn(&'static str),
     #[error("an observer may not propose to {0}")]
@@ -158,7 +160,7 @@ pub(crate) fn encode_proposal(position: StreamPosition, author: Author, op: Op, 
         answered,
         // Appended below, directly from the list that all writes of a connection share, to avoid cloning it.
         identities: Vec::new(),
-        op: Some(op_to_proto(op)),
+        ..op_to_proto(op)
     };
     let proposal = peer::Proposal {
         member: position.member.0.into(),
@@ -266,8 +268,11 @@ impl ProposalReader {
         let (command, identities) = self.read_command(command).map_err(garbled)?;
         let write = (command.write != 0).then_some(WriteNumber { number: command.write, answered: command.answered });
         let author = Author { session: SessionId(command.session), attachment: command.attachment, write, identities };
-        let op = command.op.ok_or(CommandError::Missing { message: "command", field: "operation" })?;
-        Ok((Command { lane: position, stamp_ms, author, op: op_from_proto(op)? }, proposal.traceparent))
+        let op = match command.conditional {
+            Some(conditional) => conditional_from_proto(*conditional)?,
+            None => op_from_proto(command.op)?,
+        };
+        Ok((Command { lane: position, stamp_ms, author, op }, proposal.traceparent))
     }
 
     /// Decodes a command, and returns its identities separately.
@@ -298,10 +303,12 @@ fn member_id(number: u32) -> Result<MemberId, CommandError> {
     Ok(MemberId(id))
 }
 
-fn op_to_proto(op: Op) -> peer::command::Op {
+/// Returns a command that has only its operation.
+fn op_to_proto(op: Op) -> peer::Command {
     use peer::command::Op as Proto;
 
-    match op {
+    let op = match op {
+        Op::Conditional(conditional) => return conditional_to_proto(&conditional),
         Op::Create(create) => Proto::Create(create_to_proto(create)),
         Op::SetData(set) => Proto::SetData(set_data_to_proto(set)),
         Op::SetAcl(set) => {
@@ -338,13 +345,14 @@ fn op_to_proto(op: Op) -> peer::command::Op {
         Op::RegisterMember { member, disk_id, ensemble_id } => {
             Proto::RegisterMember(peer::RegisterMember { member: member.0.into(), disk_id, ensemble_id })
         }
-    }
+    };
+    peer::Command { op: Some(op), ..peer::Command::default() }
 }
 
-fn op_from_proto(op: peer::command::Op) -> Result<Op, CommandError> {
+fn op_from_proto(op: Option<peer::command::Op>) -> Result<Op, CommandError> {
     use peer::command::Op as Proto;
 
-    Ok(match op {
+    Ok(match op.ok_or(CommandError::Missing { message: "command", field: "operation" })? {
         Proto::Create(mut create) => match create.join.take() {
             Some(peer::Join { second, if_empty }) => {
                 Op::Join(Join { first: create_from_proto(create)?, second, if_empty })
@@ -392,6 +400,21 @@ fn op_from_proto(op: peer::command::Op) -> Result<Op, CommandError> {
             ensemble_id: register.ensemble_id,
         },
     })
+}
+
+/// The command has no `op`, so that earlier versions reject it instead of ignoring its conditions.
+fn conditional_to_proto(conditional: &Conditional) -> peer::Command {
+    let write = Some(Box::new(op_to_proto(conditional.write().clone())));
+    let condition = |mzxid: &Option<Zxid>| peer::Condition { mzxid: mzxid.map(|mzxid| mzxid.0) };
+    let conditions = conditional.mzxids().iter().map(condition).collect();
+    let conditional = Some(Box::new(peer::ConditionalWrite { write, conditions }));
+    peer::Command { conditional, ..peer::Command::default() }
+}
+
+fn conditional_from_proto(conditional: peer::ConditionalWrite) -> Result<Op, CommandError> {
+    let write = op_from_proto(conditional.write.and_then(|write| write.op))?;
+    let mzxids = conditional.conditions.iter().map(|condition| condition.mzxid.map(Zxid)).collect();
+    Conditional::new(write, mzxids).map(Op::Conditional).ok_or(CommandError::Conditions)
 }
 
 /// Entries that were written before the limit existed store 0, which means unlimited.
@@ -546,7 +569,10 @@ mod tests {
         let delete = Delete { path: "/a".into(), version: 4 };
         let check = Check { path: "/a".into(), version: 0 };
         let mut ops: Vec<Op> = modes.into_iter().map(|mode| Op::Create(create(mode))).collect();
+        let conditional = |write, mzxids| Op::Conditional(Conditional::new(write, mzxids).unwrap());
         ops.extend([
+            conditional(Op::SetData(set.clone()), vec![Some(Zxid(0))]),
+            conditional(Op::Multi(vec![MultiOp::Check(check.clone()); 2]), vec![None, Some(Zxid(8))]),
             Op::SetData(set.clone()),
             Op::SetAcl(SetAcl { path: "/a".into(), acl: vec![Acl::open()], version: 2 }),
             Op::Delete(delete.clone()),
@@ -637,7 +663,7 @@ mod tests {
     fn identities_encoded_before_the_operation_are_decoded() {
         let identity = peer::Identity { scheme: "digest".into(), id: "a:b".into() };
         let op = op_to_proto(Op::Delete(Delete { path: "/a".into(), version: 0 }));
-        let command = peer::Command { identities: vec![identity], op: Some(op), ..Default::default() };
+        let command = peer::Command { identities: vec![identity], ..op };
         let proposal = peer::Proposal { member: 1, command: Some(command), ..Default::default() };
         let batch = peer::Batch { format: FORMAT, stamp_ms: 0, proposals: vec![proposal.clone(), proposal] };
 
@@ -691,6 +717,14 @@ mod tests {
         let batch = peer::Batch { format: FORMAT, stamp_ms: 0, proposals: vec![proposal] };
 
         assert!(matches!(decode_batch(batch.encode_to_vec().into()), Err(CommandError::Missing { .. })));
+    }
+
+    #[test]
+    fn conditional_write_has_no_operation_for_earlier_versions() {
+        let delete = Op::Delete(Delete { path: "/a".into(), version: -1 });
+        let conditional = Conditional::new(delete, vec![Some(Zxid(7))]).unwrap();
+
+        assert_eq!(op_to_proto(Op::Conditional(conditional)).op, None);
     }
 
     #[test]

@@ -136,7 +136,8 @@ fn session_of(command: &Command, zxid: Zxid) -> Option<SessionId> {
         | Op::Delete(_)
         | Op::Multi(_)
         | Op::Join(_)
-        | Op::Leave { .. } => None,
+        | Op::Leave { .. }
+        | Op::Conditional(_) => None,
         Op::Reap(_)
         | Op::PublishConfig { .. }
         | Op::RegisterMember { .. }

@@ -4,8 +4,8 @@
 
 use quorate_proto::v1 as proto;
 use quorate_tree::{
-    Acl, Check, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Identity, Join, Limits, MultiOp, Op, Permissions,
-    Refusal, Refused, Reply, SetAcl, SetData, Stat, WriteNumber, Zxid,
+    Acl, Check, Conditional, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Identity, Join, Limits, MultiOp, Op,
+    Permissions, Refusal, Refused, Reply, SetAcl, SetData, Stat, WriteNumber, Zxid,
 };
 
 use crate::{
@@ -14,6 +14,9 @@ use crate::{
     session::{Request, RequestKind, TooLarge},
     telemetry::audit::Action,
 };
+
+/// A transaction keeps one operation beyond the limit. The tree still rejects it, and the log entry stays small.
+const OPS_KEPT_MAX: usize = Limits::DEFAULT.multi_ops_max + 1;
 
 /// Why a request message is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,13 +35,28 @@ pub(super) enum Malformed {
     Unnumbered,
     #[error("`join` and `leave` are not allowed in a transaction, or before the server has set `queue_commands`")]
     QueueCommand,
+    #[error(
+        "`conditional` must replace `op`, and have a set, a delete or a transaction with one condition for each \
+         operation, and no mzxid for a create"
+    )]
+    Conditional,
+    #[error("`conditional` is not allowed before the server has set `conditional_writes`; finish the upgrade first")]
+    ConditionalLevel,
 }
 
 /// Converts a request. Every write needs a write number, except the one that closes the session.
 pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
     use proto::request::Op as ProtoOp;
 
-    let proto::Request { seq, write, answered, traceparent, action, op } = request;
+    let proto::Request { seq, write, answered, traceparent, action, conditional, op } = request;
+    let (op, conditions) = match conditional {
+        None => (op, None),
+        Some(_) if op.is_some() => return Err(Malformed::Conditional),
+        Some(conditional) => {
+            let inner = conditional.write.filter(|inner| inner.conditional.is_none()).ok_or(Malformed::Conditional)?;
+            (inner.op, Some(conditional.conditions))
+        }
+    };
     let read = |read, linearizable| RequestKind::Read { read, linearizable };
     let mut turn = None;
     let kind = match op.ok_or(Malformed::NoOperation)? {
@@ -72,16 +90,20 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         }
         ProtoOp::Delete(r) => RequestKind::Write(Op::Delete(delete(r))),
         ProtoOp::Transaction(r) => {
-            // Keep at most one operation beyond the limit. The tree still rejects it, and the log entry stays small.
-            let ops = r.ops.into_iter().take(Limits::DEFAULT.multi_ops_max + 1);
+            let ops = r.ops.into_iter().take(OPS_KEPT_MAX);
             RequestKind::Write(Op::Multi(ops.enumerate().map(multi_op).collect::<Result<_, _>>()?))
         }
         ProtoOp::Auth(r) => RequestKind::Auth { scheme: r.scheme, credential: r.credential },
         ProtoOp::Heartbeat(proto::HeartbeatRequest {}) => RequestKind::Heartbeat,
+        ProtoOp::Close(_) if conditions.is_some() => return Err(Malformed::Conditional),
         ProtoOp::Close(proto::CloseRequest {}) => {
             let kind = RequestKind::Write(Op::CloseSession { nodes_max: EPHEMERALS_AT_ONCE });
             return Ok(Request { tag: seq, write: None, traceparent, action: None, turn, kind });
         }
+    };
+    let kind = match conditions {
+        Some(conditions) if !is_injected("ignore-the-mzxid") => with_conditions(kind, &conditions)?,
+        _ => kind,
     };
     let write = match (&kind, write) {
         (RequestKind::Write(_), 0) => return Err(Malformed::Unnumbered),
@@ -89,6 +111,13 @@ pub(super) fn request(request: proto::Request) -> Result<Request, Malformed> {
         _ => None,
     };
     Ok(Request { tag: seq, write, traceparent, action: action.as_ref().and_then(audited_action), turn, kind })
+}
+
+fn with_conditions(kind: RequestKind, conditions: &[proto::Condition]) -> Result<RequestKind, Malformed> {
+    let RequestKind::Write(write) = kind else { return Err(Malformed::Conditional) };
+    let mzxids = conditions.iter().take(OPS_KEPT_MAX).map(|condition| condition.mzxid.map(Zxid)).collect();
+    let conditional = Conditional::new(write, mzxids).ok_or(Malformed::Conditional)?;
+    Ok(RequestKind::Write(Op::Conditional(conditional)))
 }
 
 fn audited_action(action: &proto::Action) -> Option<Box<Action>> {
@@ -327,7 +356,7 @@ fn refused_reply(refused: Refused, too_large: Option<&TooLarge>) -> proto::Refus
             "the node already exists; \
              set its data instead, or use another path",
         ),
-        Refusal::BadVersion => (Reason::BadVersion, "the node's version does not match; read it again"),
+        Refusal::BadVersion => (Reason::BadVersion, "the node's version or mzxid does not match; read it again"),
         Refusal::NotEmpty => (Reason::NotEmpty, "the node has children; delete them first"),
         Refusal::NoChildrenForEphemerals => {
             (Reason::NoChildrenForEphemerals, "an ephemeral node cannot have children; use a persistent parent")

@@ -111,6 +111,7 @@ pub(super) fn earlier_rejection(tree: &Tree, author: &Author, op: &Op, budget: M
         Op::Create(create) | Op::Join(Join { first: create, .. }) => is_invalid(&create.acl),
         Op::SetAcl(set) => is_invalid(&set.acl),
         Op::Multi(ops) => ops.iter().any(|op| matches!(op, MultiOp::Create(create) if is_invalid(&create.acl))),
+        Op::Conditional(conditional) => return earlier_rejection(tree, author, conditional.write(), budget),
         Op::SetData(_) | Op::Delete(_) | Op::Leave { .. } | not_a_write!() => false,
     };
     (!has_invalid_acl).then_some(Declined::MemoryFull {

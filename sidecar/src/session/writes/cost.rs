@@ -32,6 +32,7 @@ fn bytes(op: &Op) -> usize {
             };
             ops.len() * OPERATION_BYTES + ops.iter().map(one).sum::<usize>()
         }
+        Op::Conditional(conditional) => bytes(conditional.write()),
         not_a_write!() => 0,
     }
 }

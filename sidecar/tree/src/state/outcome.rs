@@ -57,7 +57,7 @@ pub enum Refusal {
     NoNode,
     /// The node exists.
     NodeExists,
-    /// The node's version differs from the expected one.
+    /// The node's version or mzxid differs from the expected one.
     BadVersion,
     /// The node has children.
     NotEmpty,

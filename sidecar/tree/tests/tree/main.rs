@@ -3,6 +3,7 @@
 mod access;
 mod access_policy;
 mod beginnings;
+mod conditional;
 mod config_node;
 mod driver;
 mod history;

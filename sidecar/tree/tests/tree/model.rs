@@ -334,6 +334,7 @@ impl Model {
                 self.access = (Zxid(self.zxid), rules.text.clone());
                 Ok(Reply::Done)
             }
+            Op::Conditional(_) => unreachable!("conditional writes are tested separately"),
             Op::EnrolObserver => unreachable!("observer streams are tested separately"),
             Op::ChangeMembers { members, replaces } => {
                 if self.level < 3 || members.is_empty() {
