@@ -13,5 +13,6 @@ mod logs;
 mod metrics;
 mod permissions;
 mod recovery;
+mod recreated;
 mod tasks;
 mod threads;

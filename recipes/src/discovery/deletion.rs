@@ -4,26 +4,30 @@
 //! transaction that deletes an instance therefore also sets the empty data of the service's node, whose version thus
 //! counts the deregistrations. Java clients and older views ignore that node.
 
-use quorate::{Client, Error, TxnOp};
+use quorate::{Client, Error, Stat, TxnOp};
 
 use crate::{mirror::Mirrored, paths::parent};
 
-/// Deletes an instance at `version`. The deletion is not counted if the service's node has data or cannot be written,
-/// as when an ACL protects it or the disks are full.
-pub(super) async fn delete_instance(client: &Client, path: &str, version: i32) -> quorate::Result<()> {
+/// Deletes an instance, unless it has changed since it was `read`. The deletion is not counted if the service's node has
+/// data or cannot be written, as when an ACL protects it or the disks are full.
+pub(super) async fn delete_instance(client: &Client, path: &str, read: Option<Stat>) -> quorate::Result<()> {
+    let mut delete = client.delete(path);
+    let mut op = TxnOp::delete(path);
+    if let Some(Stat { version, mzxid, .. }) = read {
+        delete = delete.version(version).mzxid_if_supported(mzxid);
+        op = op.version(version).mzxid_if_supported(mzxid);
+    }
     let service = parent(path);
     match client.get(service).await {
-        Ok(node) if node.data.is_empty() => {
-            match client.txn().op(TxnOp::delete(path).version(version)).set(service, "").commit().await {
-                Ok(_) => return Ok(()),
-                Err(error) if error.is_unknown_outcome() => return Err(error),
-                Err(_) => {}
-            }
-        }
+        Ok(node) if node.data.is_empty() => match client.txn().op(op).set(service, "").commit().await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.is_unknown_outcome() => return Err(error),
+            Err(_) => {}
+        },
         Err(error @ (Error::Timeout { .. } | Error::Unreachable { .. })) => return Err(error),
         _ => {}
     }
-    client.delete(path).version(version).await
+    delete.await
 }
 
 /// Follows the number of deregistrations of one service.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use quorate::{TxnOp, TxnResult};
+use quorate::{Stat, TxnOp, TxnResult};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -273,12 +273,13 @@ impl Settings {
             record.take_up_to(due, &self.schedule);
         }
         record.start_run(due, held.token().get(), process::id(), now, false);
-        match self.write(held, record, acquire).await {
+        let written = match self.write(held, record, acquire).await {
             Err(error) if is_lock_conflict(&error) => return self.skip_locked(held, previous, due).await,
             written => written?,
         };
         if shutdown.is_cancelled() {
-            self.write(held, &previous, undo).await?;
+            // One transaction has written the record and ShedLock's node, so they have the same mzxid.
+            self.write(held, &previous, undo.map(|undo| undo.mzxid_if_supported(written.mzxid))).await?;
             return Ok(Start::Skipped);
         }
         Ok(Start::Now)
@@ -375,12 +376,13 @@ impl Settings {
 
     /// Reads the clock of the ensemble's leader by rewriting the current record.
     async fn ensemble_time(&self, held: &Hold, record: &Record) -> Result<Timestamp> {
-        self.write(held, record, None).await
+        let written = self.write(held, record, None).await?;
+        Ok(Timestamp::from_millisecond(written.mtime_ms).unwrap_or_default())
     }
 
-    /// Writes the record and applies `others` atomically, retrying while the job's lock is held. Returns the time of the
-    /// write by the clock of the ensemble's leader.
-    async fn write(&self, held: &Hold, record: &Record, others: impl IntoIterator<Item = TxnOp>) -> Result<Timestamp> {
+    /// Writes the record and applies `others` atomically, retrying while the job's lock is held. Returns the new
+    /// metadata of the record's node.
+    async fn write(&self, held: &Hold, record: &Record, others: impl IntoIterator<Item = TxnOp>) -> Result<Stat> {
         let client = self.queue.client();
         let path = self.queue.path();
         let data = record.to_json();
@@ -399,7 +401,7 @@ impl Settings {
             results => results?,
         };
         match results.first() {
-            Some(TxnResult::Set(stat)) => Ok(Timestamp::from_millisecond(stat.mtime_ms).unwrap_or_default()),
+            Some(TxnResult::Set(stat)) => Ok(*stat),
             other => Err(quorate::Error::Protocol(format!("unexpected result {other:?} for a set operation")).into()),
         }
     }

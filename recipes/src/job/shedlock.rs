@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use quorate::{Client, TxnOp};
+use quorate::{Client, Node, Stat, TxnOp};
 
 use super::record::{Record, is_ahead, timestamp};
 use crate::{Result, paths::or_exists, retry::retry_through_outages};
@@ -41,14 +41,14 @@ impl ShedLock {
         due: Timestamp,
         now: Timestamp,
     ) -> Result<Option<LockWrite>> {
-        let (data, version) = self.read(client).await?;
+        let Node { data, stat, .. } = self.read(client).await?;
         let is_available = match record.last_run().filter(|_| is_ours(&data, record)).map(|run| timestamp(run.due)) {
             // Compares due times, because the clocks of Rust replicas may differ. After a reset, the last is in the future.
             Some(last) => last == due || after(last, self.at_least) <= due || is_ahead(last, now),
             // If the lock was still held at the due time, Java has run the job, even if the lock has expired since.
             None => expiry(&data).is_some_and(|until| until < due),
         };
-        Ok(is_available.then(|| self.write(record, after(now, self.at_most), data, version)))
+        Ok(is_available.then(|| self.write(record, after(now, self.at_most), data, stat)))
     }
 
     /// Prepares to release the lock, and updates `record`. Returns `None` if Java has taken the lock in the meantime.
@@ -59,28 +59,27 @@ impl ShedLock {
         started: Timestamp,
         not_before: Timestamp,
     ) -> Result<Option<LockWrite>> {
-        let (data, version) = self.read(client).await?;
+        let Node { data, stat, .. } = self.read(client).await?;
         let until = not_before.max(after(started, self.at_least));
-        Ok(is_ours(&data, record).then(|| self.write(record, until, data, version)))
+        Ok(is_ours(&data, record).then(|| self.write(record, until, data, stat)))
     }
 
-    /// Returns the data and version of the node. A missing node is created unlocked.
-    async fn read(&self, client: &Client) -> Result<(Bytes, i32)> {
+    /// Reads the node. A missing node is created unlocked.
+    async fn read(&self, client: &Client) -> Result<Node> {
         retry_through_outages(client, || async {
             if client.exists(&self.path).await?.is_none() {
                 or_exists(client.create(&self.path).data(format(Timestamp::UNIX_EPOCH)).parents().await)?;
             }
-            let node = client.get(&self.path).await?;
-            Ok((node.data, node.stat.version))
+            Ok(client.get(&self.path).await?)
         })
         .await
     }
 
-    fn write(&self, record: &mut Record, until: Timestamp, previous: Bytes, version: i32) -> LockWrite {
+    fn write(&self, record: &mut Record, until: Timestamp, previous: Bytes, read: Stat) -> LockWrite {
         record.shedlock = Some(format(until));
         LockWrite {
-            op: TxnOp::set(&self.path, format(until)).version(version),
-            undo: TxnOp::set(&self.path, previous).version(version.wrapping_add(1)),
+            op: TxnOp::set(&self.path, format(until)).version(read.version).mzxid_if_supported(read.mzxid),
+            undo: TxnOp::set(&self.path, previous).version(read.version.wrapping_add(1)),
         }
     }
 }

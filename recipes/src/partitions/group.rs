@@ -141,7 +141,10 @@ impl<'a> Group<'a> {
             let next = rebalance(&previous, members.iter().map(|(name, member)| (name, &member.partitions)));
             let written = match stored {
                 _ if next == previous => Ok(()),
-                Some(node) => client.set(&self.assignment, to_json(&next)).version(node.stat.version).await.map(drop),
+                Some(node) => {
+                    let set = client.set(&self.assignment, to_json(&next));
+                    set.version(node.stat.version).mzxid_if_supported(node.stat.mzxid).await.map(drop)
+                }
                 None => client.create(&self.assignment).data(to_json(&next)).await.map(drop),
             };
             match written {

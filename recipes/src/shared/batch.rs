@@ -129,7 +129,7 @@ impl Batcher {
         let outcome = match written {
             Some(count) => {
                 let data = self.value.encode(&count).expect("a count can be encoded");
-                traced(first_traceparent(&batch), self.value.write(data, node.map(|node| node.stat.version))).await
+                traced(first_traceparent(&batch), self.value.write(data, node.map(|node| node.stat))).await
             }
             None => Ok(()),
         };

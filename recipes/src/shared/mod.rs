@@ -21,10 +21,10 @@
 //! **Layout.** A value is the data of one persistent node, which the first write creates. A counter is 8 bytes in
 //! big-endian order, as in Curator's `DistributedAtomicLong`. A missing or empty node has no value.
 //!
-//! **Guarantees.** An update reads the node, and writes it only if its version is unchanged; otherwise it starts again.
+//! **Guarantees.** An update reads the node, and writes it only if it is unchanged; otherwise it starts again.
 //! An update that returns `Ok` was applied exactly once, even across lost connections. One that returns an error was not
-//! applied, unless [`Error::is_unknown_outcome`](crate::Error::is_unknown_outcome) is true. Do not delete the node while
-//! it is in use: the version of a new node starts again at zero, so an update in flight could overwrite it.
+//! applied, unless [`Error::is_unknown_outcome`](crate::Error::is_unknown_outcome) is true. Below feature level 9, do not
+//! delete the node while it is in use: an update then compares only the version, which starts again at zero in a new node.
 //!
 //! During an outage, an update waits until the client's request timeout, and then fails.
 

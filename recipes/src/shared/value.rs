@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use quorate::{Client, DataEvent, Node};
+use quorate::{Client, DataEvent, Node, Stat, TxnOp};
 use quorate_common::Backoff;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
@@ -153,13 +153,13 @@ impl<T> SharedValue<T> {
         let (_turn, mut read) = self.while_responsive(first).await.ok_or_else(|| self.timeout(false))?;
         for attempt in 0..ATTEMPTS_MAX {
             let node = read?;
-            let version = node.as_ref().map(|node| node.stat.version);
+            let stat = node.as_ref().map(|node| node.stat);
             let mut value = self.decode(node)?.unwrap_or_default();
             if let Err(error) = change(&mut value) {
                 return Ok(Err(error));
             }
             let data = self.encode(&value)?;
-            match self.write(data, version).await {
+            match self.write(data, stat).await {
                 Ok(()) => return Ok(Ok(value)),
                 Err(error) if is_conflict(&error) => {}
                 Err(error) => return Err(error.into()),
@@ -197,7 +197,7 @@ impl<T> SharedValue<T> {
     }
 
     /// Like [`SharedValue::read`], but returns a node that cannot be reaped. A node that is created again has version 0
-    /// too, so a write would not notice that.
+    /// too, so below feature level 9, a write would not notice that.
     pub(super) async fn read_for_update(&self) -> quorate::Result<Option<Node>> {
         let node = self.read().await?;
         if !node.as_ref().is_some_and(|node| node.stat.version == 0 && node.data.is_empty()) {
@@ -219,15 +219,20 @@ impl<T> SharedValue<T> {
         Ok(node)
     }
 
-    /// Writes the node if it has this version or, with `None`, if it does not exist.
-    pub(super) async fn write(&self, data: Bytes, version: Option<i32>) -> quorate::Result<()> {
+    /// Writes the node if it is unchanged since it was `read` or, with `None`, if it does not exist.
+    pub(super) async fn write(&self, data: Bytes, read: Option<Stat>) -> quorate::Result<()> {
         let client = &self.inner.client;
         let path = self.path();
-        match version {
+        match read {
             None => client.create(path).data(data).parents().await.map(drop),
             // The version that follows the write can be checked instead.
-            Some(ANY_VERSION) => client.txn().set(path, data).check(path, 0).commit().await.map(drop),
-            Some(version) => client.set(path, data).version(version).await.map(drop),
+            Some(Stat { version: ANY_VERSION, mzxid, .. }) => {
+                let set = TxnOp::set(path, data).mzxid_if_supported(mzxid);
+                client.txn().op(set).check(path, 0).commit().await.map(drop)
+            }
+            Some(Stat { version, mzxid, .. }) => {
+                client.set(path, data).version(version).mzxid_if_supported(mzxid).await.map(drop)
+            }
         }
     }
 

@@ -21,6 +21,8 @@ pub(super) struct Step {
     pub(super) key: String,
     pub(super) path: String,
     pub(super) action: Action,
+    /// The mzxid that was read, unless the node is missing or an earlier step writes it.
+    mzxid: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +42,11 @@ pub(super) enum Action {
 }
 
 impl Step {
+    fn new(context: &Context, key: &str, path: &str, action: Action) -> Self {
+        let mzxid = context.nodes.get(path).map(|node| node.mzxid);
+        Self { key: key.to_owned(), path: path.to_owned(), action, mzxid }
+    }
+
     /// The approximate size of its operation in a request.
     pub(super) fn bytes(&self) -> usize {
         match &self.action {
@@ -50,14 +57,15 @@ impl Step {
 
     pub(super) fn op(&self, acls: &Acls) -> TxnOp {
         let path = &*self.path;
-        match &self.action {
+        let op = match &self.action {
             Action::Create(value) => {
-                acls.get(path).cloned().into_iter().fold(TxnOp::create(path, value.clone()), TxnOp::acl)
+                return acls.get(path).cloned().into_iter().fold(TxnOp::create(path, value.clone()), TxnOp::acl);
             }
             Action::Set { value, version } => TxnOp::set(path, value.clone()).version(*version),
             Action::Delete { version } => TxnOp::delete(path).version(*version),
             Action::Check { version } => TxnOp::check(path, *version),
-        }
+        };
+        self.mzxid.into_iter().fold(op, TxnOp::mzxid_if_supported)
     }
 }
 
@@ -71,7 +79,7 @@ pub(super) fn plan(
     let mut steps = Vec::new();
     for (key, (written, value)) in changes {
         let nodes = index.get(key).map_or(&[][..], Vec::as_slice);
-        let step = |path: &str, action| Step { key: written.clone(), path: path.to_owned(), action };
+        let step = |path: &str, action| Step::new(context, written, path, action);
         let is_spelled = |path| context.key_of(path).is_some_and(|stored| is_same(&stored, written));
         let (kept, removed): (Vec<_>, Vec<_>) = nodes
             .iter()
@@ -142,13 +150,13 @@ fn emptied_parents(context: &Context, planned: &[Step]) -> Vec<Step> {
     let mut steps = Vec::new();
     while let Some(path) = parents.pop_last() {
         let (Some(node), Some(key)) = (context.nodes.get(path), context.key_of(path)) else { continue };
-        let version = match actions.get(path) {
-            None if node.data.is_empty() => node.version,
-            Some(Action::Set { value, .. }) if value.is_empty() => node.version.wrapping_add(1),
+        let (version, mzxid) = match actions.get(path) {
+            None if node.data.is_empty() => (node.version, Some(node.mzxid)),
+            Some(Action::Set { value, .. }) if value.is_empty() => (node.version.wrapping_add(1), None),
             _ => continue,
         };
         if context.descendants(path).all(|below| deleted.contains(below)) {
-            steps.push(Step { key, path: path.to_owned(), action: Action::Delete { version } });
+            steps.push(Step { key, path: path.to_owned(), action: Action::Delete { version }, mzxid });
             deleted.insert(path);
             parents.insert(parent(path));
         }
@@ -158,7 +166,7 @@ fn emptied_parents(context: &Context, planned: &[Step]) -> Vec<Step> {
 
 /// The operations that fail the transaction if a key that it does not write has changed.
 pub(super) fn guard(context: &Context, index: &KeyIndex<'_>, key: &Key, written: &str) -> Vec<Step> {
-    let step = |path: &str, action| Step { key: written.to_owned(), path: path.to_owned(), action };
+    let step = |path: &str, action| Step::new(context, written, path, action);
     let Some(nodes) = index.get(key) else {
         // There is no operation that checks for absence.
         let path = join(&context.path, written);

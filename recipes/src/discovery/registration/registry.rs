@@ -177,7 +177,8 @@ impl Registry {
             if after == before && (is_overridden || status == Status::Up) {
                 break Some(after);
             }
-            let write = self.client.set(&path, json::write(&after)).version(node.stat.version);
+            let set = self.client.set(&path, json::write(&after));
+            let write = set.version(node.stat.version).mzxid_if_supported(node.stat.mzxid);
             match audited(Action::SetInstanceStatus, &about, write).await {
                 Ok(_) => {
                     is_audited = true;
@@ -235,7 +236,7 @@ impl Registry {
     pub async fn delete_instance(&self, service: &str, id: &str) -> Result<bool, DiscoveryError> {
         let service = service.trim_start_matches('/');
         check_names(service, id)?;
-        match deletion::delete_instance(&self.client, &self.path(service, id), -1).await {
+        match deletion::delete_instance(&self.client, &self.path(service, id), None).await {
             Ok(()) => Ok(true),
             Err(Error::NoNode { .. }) => Ok(false),
             Err(error) => Err(error.into()),

@@ -225,7 +225,7 @@ impl Image {
             });
         };
         let AclList { acl, stat, .. } = client.get_acl(&path).await?;
-        // The transaction's version check also passes if the node has been deleted and created again.
+        // Below feature level 9, the transaction also succeeds if the node has been deleted and created again.
         let data = if stat.mzxid == known.mzxid { known.data } else { client.get(&path).await?.data };
         Ok(Self { path, before: Some((data, stat)), after, acl })
     }

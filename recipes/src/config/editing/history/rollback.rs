@@ -320,8 +320,8 @@ fn key_changes(before: &Context, after: &Context) -> Vec<KeyChange> {
 
 fn op(Touched { path, before, after, acl, .. }: &Touched) -> TxnOp {
     match (before, after) {
-        (Some(old), Some(data)) => TxnOp::set(path, data.clone()).version(old.version),
-        (Some(old), None) => TxnOp::delete(path).version(old.version),
+        (Some(old), Some(data)) => TxnOp::set(path, data.clone()).version(old.version).mzxid_if_supported(old.mzxid),
+        (Some(old), None) => TxnOp::delete(path).version(old.version).mzxid_if_supported(old.mzxid),
         (None, data) => acl.iter().cloned().fold(TxnOp::create(path, data.clone().unwrap_or_default()), TxnOp::acl),
     }
 }

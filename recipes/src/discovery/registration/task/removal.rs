@@ -59,14 +59,14 @@ impl Task {
     /// Whether our node is gone, or `None` if the session was lost.
     async fn try_remove(&self, session: SessionId) -> Option<quorate::Result<bool>> {
         let read = self.within_session(Some(session), self.client.get(&self.path).opt()).await?;
-        let version = match read {
+        let stat = match read {
             // Another owner may have replaced the node, and versions do not distinguish the two.
-            Ok(Some(node)) if self.is_ours(&node, session) => node.stat.version,
+            Ok(Some(node)) if self.is_ours(&node, session) => Some(node.stat),
             Ok(_) => return Some(Ok(true)),
-            Err(Error::NoAuth { .. }) if self.is_denied_by_policy().await => -1,
+            Err(Error::NoAuth { .. }) if self.is_denied_by_policy().await => None,
             Err(error) => return Some(Err(error)),
         };
-        let delete = delete_instance(&self.client, &self.path, version);
+        let delete = delete_instance(&self.client, &self.path, stat);
         Some(match self.within_session(Some(session), delete).await? {
             Ok(()) | Err(Error::NoNode { .. }) => Ok(true),
             Err(Error::BadVersion { .. }) => Ok(false),
