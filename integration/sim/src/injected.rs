@@ -1,7 +1,7 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected` or, in the SDK, at a fail point. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 44] = [
+pub const IN_THE_PRODUCT: [&str; 45] = [
     "abandon-slow-connections",
     "abandon-slow-moves",
     "acknowledge-before-sync",
@@ -25,6 +25,7 @@ pub const IN_THE_PRODUCT: [&str; 44] = [
     "heartbeat-waits-for-the-disk",
     "hide-a-stalled-disk",
     "hide-an-eviction",
+    "ignore-the-mzxid",
     "ignore-the-session-lease",
     "join-during-the-lease-wait",
     "keep-hung-replication",

@@ -77,7 +77,7 @@ async fn with_all_workloads(plan: &Plan, mut members: Members) -> Result<Report>
         work.finish(&members),
         async { jobs.finish().await.context("jobs") },
         async { evictions.finish().await.context("evictions") },
-        async { shared.finish().await.context("counter and cache") },
+        async { shared.finish().await.context("counter, cache and recreated node") },
         async { partitions.finish().await.context("partitions") },
         async move { http_locks.wait_for_grant().await.context("HTTP locks") },
     )?;

@@ -1,14 +1,14 @@
-//! Clients that increment one counter, and a cache of nodes that another client rewrites.
+//! Clients that increment one counter, a cache of nodes that another client rewrites, and a node that is recreated.
 //!
 //! Every acknowledged increment returns its own number, and the final count is exact: only increments whose outcome was
 //! reported as unknown may or may not be in it. The cache never shows part of a transaction, never goes back, and
-//! receives the last change.
+//! receives the last change. A write that requires an mzxid succeeds only on the node that had it, even if it is resent.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt;
-use quorate::Client;
+use quorate::{Client, Error};
 use quorate_recipes::{Cache, Counter};
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -18,15 +18,17 @@ use crate::{ensemble::Ensemble, eventually::SOON, load::pause};
 
 const COUNTER: &str = "/counted";
 const CACHED: &str = "/cached";
+const RECREATED: &str = "/recreated";
 /// How many transactions the cache can fall behind. A cache that never catches up may show part of one.
 const BURST: u64 = 3;
 
-/// The counter and cache workloads. The default value runs nothing.
+/// The workloads of the counter, the cache and the recreated node. The default value runs nothing.
 #[derive(Default)]
 pub struct SharedValues {
     counter: Option<Counter>,
     increments: JoinSet<Increments>,
     cache: JoinSet<Result<()>>,
+    recreations: JoinSet<Result<()>>,
     stop: CancellationToken,
 }
 
@@ -52,6 +54,8 @@ impl SharedValues {
         let nodes = clients[0].txn().create(CACHED, "");
         nodes.create(format!("{CACHED}/a"), "0").create(format!("{CACHED}/b"), "0").commit().await?;
         let cache = Cache::new(&clients[1], CACHED).json::<u64>().await?;
+        let first = clients[1].create(RECREATED).await?.stat.mzxid;
+        work.recreations.spawn(recreate(clients[1].clone(), first, rest * 2, work.stop.clone()));
         work.cache.spawn(rewrite(clients.remove(0), cache.clone(), rest * 2, work.stop.clone()));
         work.cache.spawn(observe(cache, work.stop.clone()));
         Ok(work)
@@ -76,6 +80,7 @@ impl SharedValues {
             is_exact && numbers.last().is_none_or(|last| *last <= count),
             "the count is {count} after {acknowledged} acknowledged increments and {unknown} with an unknown outcome"
         );
+        self.recreations.join_all().await.into_iter().collect::<Result<()>>()?;
         let results = timeout(SOON * 2, self.cache.join_all()).await.context("the cache missed the last change")?;
         results.into_iter().collect()
     }
@@ -111,6 +116,22 @@ async fn rewrite(client: Client, cache: Cache<u64>, rest: Duration, stop: Cancel
             }
         }
         pause(rest).await;
+    }
+    Ok(())
+}
+
+/// Replaces a node that no other client writes, and sets it on the mzxid of an earlier node and then on its own. Below
+/// feature level 9, both writes are refused.
+async fn recreate(client: Client, mut earlier: u64, rest: Duration, stop: CancellationToken) -> Result<()> {
+    while !stop.is_cancelled() {
+        pause(rest).await;
+        let Ok(replaced) = client.txn().delete(RECREATED).create(RECREATED, "").commit().await else { continue };
+        let current = replaced.stat(1)?.mzxid;
+        let stale = client.set(RECREATED, "stale").mzxid(earlier).await;
+        ensure!(stale.is_err(), "a write that required mzxid {earlier} changed the node with mzxid {current}");
+        let fresh = client.set(RECREATED, "fresh").mzxid(current).await;
+        ensure!(!matches!(fresh, Err(Error::BadVersion { .. })), "the node no longer has mzxid {current}");
+        earlier = current;
     }
     Ok(())
 }
