@@ -15,7 +15,8 @@ async fn main() -> anyhow::Result<()> {
     let node = client.get("/shop/cart").await?;
     println!("/shop/cart is {:?}, version {}", node.data, node.stat.version);
 
-    // A version makes the write conditional: it fails if the node has changed since it was read.
+    // A version makes the write conditional: it fails if the data has been set since it was read. To also detect a
+    // node that was deleted and created again, use `.mzxid(node.stat.mzxid)`.
     client.set("/shop/cart", "one apple").version(node.stat.version).await?;
     let stale = client.set("/shop/cart", "one pear").version(node.stat.version).await;
     println!("with the old version: {}", stale.expect_err("the version is stale"));
