@@ -44,6 +44,7 @@ use serde_json::Value;
 
 use crate::{
     backups::{DIGEST, ROOT, directory_and_members, done},
+    conditional_writes::{conditional, delete, is_protocol_violation},
     members::{grow, try_member},
 };
 
@@ -60,9 +61,9 @@ const V0_6: Sample =
     Sample { commit: "c7323e47", backup: "snapshots/0000000000000003-00000000000001d6.snap", backup_zxid: 468 };
 const V0_7: Sample =
     Sample { commit: "e825d3b3", backup: "snapshots/0000000000000002-00000000000001d3.snap", backup_zxid: 467 };
-/// It has no sample, so its binary starts from that of 0.7.0.
-const V0_8: &str = "5c63c61c";
-const SAMPLES: [Sample; 6] = [V0_2, V0_3, V0_4, V0_5, V0_6, V0_7];
+const V0_8: Sample =
+    Sample { commit: "5c63c61c", backup: "snapshots/0000000000000003-00000000000001d5.snap", backup_zxid: 466 };
+const SAMPLES: [Sample; 7] = [V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8];
 
 /// The sample of a version after 0.1.0.
 #[derive(Clone, Copy)]
@@ -433,14 +434,14 @@ fn backups_verify_and_restore_whole() {
 #[ignore = "scripts/released runs it"]
 fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
     for sample in [V0_2, V0_3, V0_4, V0_5, V0_6] {
-        upgrade_and_roll_back(sample, sample.commit);
+        upgrade_and_roll_back(sample);
     }
 }
 
 #[test]
 #[ignore = "scripts/released runs it"]
 fn upgrade_from_0_7_can_be_rolled_back_until_it_is_finished() {
-    upgrade_and_roll_back(V0_7, V0_7.commit);
+    upgrade_and_roll_back(V0_7);
 
     let released = released_binary(V0_7.commit);
     on_sample_ports(options(), async |cluster| {
@@ -461,11 +462,58 @@ fn upgrade_from_0_7_can_be_rolled_back_until_it_is_finished() {
 #[test]
 #[ignore = "scripts/released runs it"]
 fn upgrade_from_0_8_and_its_rollback_lose_nothing_under_load() {
-    upgrade_and_roll_back(V0_7, V0_8);
+    upgrade_and_roll_back(V0_8);
 }
 
-fn upgrade_and_roll_back(sample: Sample, commit: &str) {
-    let released = released_binary(commit);
+#[test]
+#[ignore = "scripts/released runs it"]
+fn upgrade_from_0_8_refuses_mzxid_conditions_until_it_is_finished() {
+    let released = released_binary(V0_8.commit);
+    on_sample_ports(options(), async |cluster| {
+        restore(cluster, V0_1).await?;
+        cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
+        cluster.all_ready().await?;
+        let admin = Admin::new([cluster.endpoint(1)])?;
+        ensure!(eventually("the level of 0.8.0", SOON, || admin.finish_upgrade()).await?.level == 8);
+        let client = Client::builder(cluster.endpoints()).connect().await?;
+        client.create(COUNTED).await?;
+        only_recipes_work_without_conditions(cluster).await?;
+
+        for id in [1, 2] {
+            cluster.stop(id).await?;
+            cluster.start(id).await?;
+            cluster.all_ready().await?;
+            only_recipes_work_without_conditions(cluster).await?;
+        }
+        an_upgrade_is_finished_by_all(cluster, &released).await?;
+
+        let read = client.get(COUNTED).linearizable().await?;
+        client.delete(COUNTED).mzxid(read.stat.mzxid).await?;
+        close(client).await
+    });
+}
+
+const COUNTED: &str = "/counted";
+
+/// Checks that each member serves a counter, and that none applies a write that requires an mzxid.
+async fn only_recipes_work_without_conditions(cluster: &Cluster) -> Result<()> {
+    for id in cluster.ids() {
+        let client = Client::builder([cluster.endpoint(id)]).connect().await?;
+        let count = Counter::new(&client, COUNTED)?.increment().await?;
+        let mzxid = client.get(COUNTED).await?.stat.mzxid;
+
+        let refused = client.delete(COUNTED).mzxid(mzxid).await;
+        ensure!(matches!(refused, Err(Error::Refused { .. })), "member {id}: {refused:?}");
+        is_protocol_violation(&cluster.endpoint(id), conditional(delete(COUNTED), &[mzxid])).await?;
+
+        ensure!(Counter::new(&client, COUNTED)?.get().await? == count, "member {id} deleted the node");
+        close(client).await?;
+    }
+    Ok(())
+}
+
+fn upgrade_and_roll_back(sample: Sample) {
+    let released = released_binary(sample.commit);
     on_sample_ports(sample_options(4), async |cluster| {
         let current = process::binary()?.into_os_string();
         start_sample(cluster, sample, &released).await?;
@@ -490,24 +538,24 @@ fn upgrade_and_roll_back(sample: Sample, commit: &str) {
 #[test]
 #[ignore = "scripts/released runs it"]
 fn mixed_versions_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_4, V0_4.commit);
+    elect_and_transfer(V0_4);
 }
 
 /// 0.6.0 has a shorter election timeout, and gives up on requests sooner.
 #[test]
 #[ignore = "scripts/released runs it"]
 fn members_of_0_6_and_current_ones_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_6, V0_6.commit);
+    elect_and_transfer(V0_6);
 }
 
 #[test]
 #[ignore = "scripts/released runs it"]
 fn members_of_0_8_and_current_ones_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_7, V0_8);
+    elect_and_transfer(V0_8);
 }
 
-fn elect_and_transfer(sample: Sample, commit: &str) {
-    let released = released_binary(commit);
+fn elect_and_transfer(sample: Sample) {
+    let released = released_binary(sample.commit);
     on_sample_ports(sample_options(4), async |cluster| {
         let current = process::binary()?.into_os_string();
         start_sample(cluster, sample, &released).await?;
@@ -571,7 +619,7 @@ fn released_sdks_and_the_queue_commands_exclude_each_other() {
             anyhow::Ok(())
         };
 
-        let commits = [V0_1, V0_2.commit, V0_3.commit, V0_4.commit, V0_5.commit, V0_6.commit, V0_7.commit, V0_8];
+        let commits = SAMPLES.map(|sample| sample.commit).into_iter().chain([V0_1]);
         tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
         Ok(())
     });
