@@ -23,7 +23,7 @@ def rust_cases() -> dict[str, str]:
 
 
 def encode_in_java(keys: list[str]) -> list[str]:
-    guide = (ROOT / "docs/guides/locks.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/reference/zookeeper-compatibility.md").read_text(encoding="utf-8")
     [encoder] = re.findall(r"```java\n(.*?)```", guide, re.S)
     calls = "".join(f"System.out.println(LockKeys.nodeName({json.dumps(key)}));" for key in keys)
     with tempfile.TemporaryDirectory() as directory:
