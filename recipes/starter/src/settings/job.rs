@@ -53,7 +53,9 @@ fn validate(settings: &JobSettings) -> Result<(), &'static str> {
             "`zone` is not a known time zone; use a name such as Europe/Berlin"
         }
         (None, None, _) => "no schedule is set; set `cron` or `every`, or set `cron` to \"-\" to run only on request",
-        (Some(_), Some(_), _) => "both `cron` and `every` are set; remove one, or set it to an empty value",
+        (Some(_), Some(_), _) => {
+            "both `cron` and `every` are set; remove one, or set it to an empty value in a file or the ensemble"
+        }
         (Some(_), None, _) => "`cron` is not a valid cron expression; use a form such as \"0 0 3 * * *\"",
         (None, Some(_), _) => "`every` is out of range; use at least 1ms",
     })
