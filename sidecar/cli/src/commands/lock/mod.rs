@@ -88,7 +88,8 @@ pub(crate) struct Lock {
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "try_once")]
     wait: Option<Duration>,
 
-    /// Fail immediately instead of waiting for the lock
+    /// Fail immediately instead of waiting for the lock; this prevents only overlaps, so one crontab line on three
+    /// hosts can still run a short command three times
     #[arg(long = "try")]
     try_once: bool,
 
