@@ -45,6 +45,9 @@ use crate::{
 /// A request that finds a busy mutex releases the later ones after a round trip. During that time, a `try_lock` of a
 /// later one returns `None`, although no work runs under it. If a skipped run matters, use [`Lock::try_for`] with a
 /// short wait.
+///
+/// That release needs the future to be polled. If it is not, as in a buffered stream, it keeps the later mutexes and
+/// can deadlock with another call. Set a [timeout](Lock::timeout), which withdraws it even then.
 pub fn lock_all<'a>(mutexes: impl IntoIterator<Item = &'a Mutex>) -> Lock<MultiGuard> {
     request_all(mutexes, |guard| MultiGuard { guard })
 }

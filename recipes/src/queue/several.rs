@@ -1,7 +1,11 @@
 //! Acquires several mutexes, with one round trip if they are free and the request may wait.
 //!
 //! The queues are sorted, and a request waits in one of them only while it holds all earlier ones and has left all later
-//! ones. Requests therefore cannot deadlock, not even with clients that acquire in the same order one at a time.
+//! ones. Requests that are polled therefore cannot deadlock, not even with clients that acquire in the same order one at a
+//! time.
+//!
+//! A request first joins all queues, and leaves the later ones only when it is polled after the replies. Until then, it
+//! keeps them, unless it is dropped or its deadline withdraws it.
 
 use std::pin::pin;
 
