@@ -61,172 +61,23 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 /// }
 /// ```
 ///
-/// # Slim images
+/// Run it with [`Starter::main`], or with [`Starter::run`] in an existing async `main`. The
+/// [settings reference](crate::settings_reference) lists the sources of settings and every key.
 ///
-/// A service needs only its binary, the libraries that `ldd` lists, and its settings. It runs with a read-only root and
-/// as a user without a name.
+/// # Startup
 ///
-/// | Missing from the image | Effect |
-/// |---|---|
-/// | CA certificates | Plaintext calls and exports work. Calls over TLS trust only `quorate.calls.tls.ca`. A reqwest client that you build yourself fails if reqwest has rustls |
-/// | Time zones | Jobs use the database that is compiled into the binary |
-/// | A writable `/tmp` | An embedded member needs only its `data-dir`. Without its private socket, the service reaches it over TCP |
-/// | `/etc/hostname` | None, because the host name comes from the kernel |
+/// 1. The starter reads the files and the environment, and installs [telemetry](Starter::telemetry) if you asked for it.
+/// 2. It starts an embedded member, if one is configured, and opens the management port.
+/// 3. It waits for that member, connects to the ensemble, and reads the settings that are stored there.
+/// 4. It calls the wiring function, and runs the [migrations](Service::migration).
+/// 5. It opens the service's port, registers the instance, and starts the checks and tasks.
 ///
-/// # The registered address
+/// The liveness probe therefore responds during a slow start, while callers of the service are refused and fail over.
 ///
-/// A service registers the first of these that exists:
+/// SIGTERM or Ctrl-C shuts the service down [gracefully](quorate_recipes::app#shutdown), and a second signal exits
+/// immediately. On Windows, Ctrl-Break has the same effect as Ctrl-C.
 ///
-/// 1. `QUORATE_ADVERTISE`, as `host`, `host:port` or `[ipv6]:port`. Include the port if a container publishes another
-///    port than the one it listens on.
-/// 2. The setting `spring.cloud.zookeeper.discovery.instance-host`.
-/// 3. `POD_IP`, which Kubernetes can set from `status.podIP`.
-/// 4. The listen address, unless it is a wildcard such as `0.0.0.0`.
-/// 5. The only non-loopback address of the machine.
-/// 6. The source address of the route to the ensemble, if an endpoint or a fallback is neither loopback nor a Unix
-///    socket.
-/// 7. The source address of the default route.
-/// 8. `127.0.0.1`, if the ensemble is `quorate dev` or a member in development mode.
-///
-/// Steps 5 to 7 consider IPv6 only if the machine has no IPv4 address apart from its container bridges. The last three
-/// cover a machine with Docker, a VPN or no network, and the service logs its choice. If none applies, startup fails
-/// with an error that lists the machine's addresses. A running service keeps its address. If callers use a private
-/// network, but the service has a local sidecar and a public default route, set `QUORATE_ADVERTISE`.
-///
-/// The starter listens on IPv4 and IPv6 by default. If `server.address` excludes `POD_IP`, the start fails. The first
-/// two choices are not checked, because a proxy or a container runtime can translate them.
-///
-/// # Starting without the ensemble
-///
-/// With `quorate.cache-dir` and `quorate.start-offline`, a service can start from its last known state. Each
-/// configuration, view and cache has one file in the directory. The file is written at startup, at most once a second
-/// after a change, and when the client closes. It is used only if no member responds within three seconds of a start.
-///
-/// - The files contain all values of the settings, so caching is off by default. Each file has mode 0600. Defaults and
-///   environment variables are not saved, and are applied again at each start.
-/// - Files are replaced atomically, so replicas can share a directory. Programs that use different ensembles or client
-///   namespaces must not, because a file is identified only by the paths that it covers.
-///
-/// With `start-offline: defaults` and no file, settings start from their defaults and views start empty. Both log a
-/// warning, are stale, and write no cache file until they have read the ensemble. An existing cache file takes
-/// precedence.
-///
-/// | Event | Result |
-/// |---|---|
-/// | No member responds, and there is a file | The program starts from it and logs a warning. `freshness()` reports the data as stale since that start, however old the file is. |
-/// | A member rejects the client's token or certificate, or denies the read | The start fails with that error, even with a file or `defaults`. Only the import `optional:zookeeper:` skips a denied context. |
-/// | The client does not trust the member's certificate | Without a file, the start fails, even with `defaults`. |
-/// | A member returns | The differences are reported as ordinary changes. |
-/// | No member responds, and there is no file | Without `defaults`, the start waits for 60 s by default, and then it fails. |
-/// | The file is corrupt, or has an unknown format | It is treated as missing. |
-/// | The file cannot be written | The program logs a warning and retries. |
-/// | A cached instance has stopped since | The balancer ejects it. |
-/// | The last saved settings are invalid | The start fails, as it would with the ensemble. |
-///
-/// Revisions are zxids, so those of a `Config` or `Cache` decrease when it moves to a newly bootstrapped ensemble.
-///
-/// # A member for development
-///
-/// With `quorate.member.dev`, the data directory is `~/.local/state/quorate/dev-7101`, which is named after the client
-/// port and honors `XDG_STATE_HOME`. Fencing tokens keep growing after a restart and after a clean start, because new
-/// data starts with a token that is derived from the clock. They can go back if you return to older data, for example
-/// from `quorate dev` to this directory; start clean then. If you set `quorate.member.data-dir`, give all services the
-/// same directory.
-///
-/// After Ctrl-C or `kill -9`, a restarted service serves and leads again without waiting for any timeout. It does not
-/// drain its callers, expires the sessions of its earlier runs, and has no delay after crashes. The same applies to any
-/// service that connects to `quorate dev`. Earlier runs are recognized by their default client name, unless
-/// `quorate.crash-detection` is `false`. Set that if some replicas run in containers, where a running process can
-/// appear to have exited. Ctrl-C still waits for requests in flight, and for the `grace` of a task that ignores its
-/// cancellation. To test drains and delays after crashes, use `quorate serve`. For a drain, setting `quorate.drain` is
-/// enough.
-///
-/// The service listens on loopback by default, and refuses to start in Kubernetes or with another address, unless the
-/// value of `quorate.member.dev` is `force`. It always refuses another `quorate.endpoint`.
-///
-/// It also fails if the client port belongs to a server that is not for development, or to `quorate dev --tls`. It
-/// records that in the data directory, in `.real-server`, and does not start a member until you delete the file,
-/// because the server may only be restarting. A running client never moves between a real ensemble and one for
-/// development; it keeps trying to reach its own kind, so restart clients when you switch. **It cannot know of a real
-/// sidecar that is down and that it has never met.** It then takes the port, and the sidecar cannot start until you
-/// stop the service.
-///
-/// # A member for production
-///
-/// The member has its own threads, so blocked application code does not affect it. It starts before the wiring, and the
-/// service waits without a limit until it has caught up. A replica that waits logs the next step every 10 s. Without a
-/// client certificate or `tls-only`, a replica reaches its member through a private socket in the temporary directory.
-///
-/// After a fatal error of the member, such as a failed or full disk, the process exits immediately, with the message
-/// and the exit code of `quorate serve`. The log names flags, which are keys below `quorate.member`. If the data
-/// directory is damaged, the member quarantines it and gets its data from the others. Crash detection does not apply,
-/// because it needs a member that outlives the process.
-///
-/// A replica that is new in `quorate.member.ensemble` is not ready until you run `quorate member add`, and logs that
-/// command. To make a removed replica a member again, add it, and restart it with an empty data directory.
-///
-/// A replica whose data directory belongs to a member does not become a client just because the list omits it, for
-/// example after a rollback or a new host name. Otherwise, it would be ready while the ensemble lacks its vote, and the
-/// rollout would stop the next member. Its service does not start, and the log names the missing command. Its member
-/// keeps running, and the service starts as soon as you remove that member. With a data directory but no list, the
-/// process exits instead.
-///
-/// A client that knows only the replicas loses its locks when the ensemble moves to separate members, unless it follows
-/// the membership, and cannot start again. A service stays ready meanwhile, and calls the instances that it last knew.
-/// If none of them fits, the error says that its list is stale. A replica that was down during that move, or has lost
-/// its disk since, does not serve until it is deployed without `quorate.member`.
-///
-/// # Imports of settings
-///
-/// The start fails if a location is missing, unless it has the prefix `optional:`. As in Spring, an optional location
-/// is also skipped if it has a placeholder without a value, an unknown extension or prefix, or a directory that cannot
-/// be read. So is an unreadable file of an optional `configtree:`. A warning names what exists but was skipped. Invalid
-/// content still fails the start.
-///
-/// `optional:zookeeper:` makes `defaults` the default of `quorate.start-offline`. It also skips a context that the
-/// service may not read, logs a warning with the missing grant, and reads the context once it is granted. Rejected
-/// credentials still fail the start.
-///
-/// With `zookeeper:` in `application.yml`, as in Spring, the contexts of a profile override `application-prod.yml`,
-/// which overrides the contexts without a profile. The service still connects to `quorate.endpoint`. Without that
-/// import, all contexts override all files.
-///
-/// Like Spring, the starter resolves that import first, so it ignores `spring.cloud.zookeeper.config.*` in
-/// `application-prod.yml`, with a warning. Set these keys in `application.yml` or in the environment.
-///
-/// # Invalid settings
-///
-/// A running service keeps the previous value after an invalid change, and reports the rejection. Correct it before the
-/// next start. An invalid log level in the ensemble does not fail the start; the service warns, and keeps all previous
-/// levels. The service also warns of a local key in the ensemble, of a change that needs a restart, and of a `grace` or
-/// a lock's `run-within` above the shutdown timeout. The service warns of `quorate.tls.*` without an `https://`
-/// endpoint, and of a session timeout below one second.
-///
-/// Nothing replaces a Maven property such as `@name@`. It fails the start in the starter's keys and in unquoted YAML,
-/// and otherwise logs a warning.
-///
-/// # Ports
-///
-/// The management port opens before the client connects, and the service's port after the wiring function and the
-/// migrations. SIGTERM or Ctrl-C during the startup lets a started migration or the work of `Locks::run` finish, and
-/// then stops the process within five seconds. A second signal always exits immediately. On Windows, Ctrl-Break always
-/// has the same effect as Ctrl-C.
-///
-/// The keys below `server.tomcat` set the connection limit and the timeouts of the port of the service.
-///
-/// At its limit, a port admits new callers by closing the connections that have had no request for a second. It does
-/// not interrupt a response. The management port has the same timeouts, a limit of a sixteenth of the open file limit,
-/// and closes idle connections after 40 ms at that limit. An HTTP/2 connection has no limit on concurrent calls, and
-/// stays open while it responds to pings within 20 s. Handlers have no time limit, so add a layer to the router if you
-/// need one. WebSockets do not count toward the limit.
-///
-/// # Proxies
-///
-/// Calls to the services that the wiring declares ignore `HTTP_PROXY`, except after a redirect to a host that is not
-/// one of their instances. If that host uses plaintext, the proxy receives no credentials.
-///
-/// A request for a service that is not declared goes to DNS or the proxy, like that for any other host. If the name has
-/// no dot and the lookup fails, the error suggests declaring it.
+/// The manual covers operating a service, starting from `docs/guides/starter.md`.
 #[must_use = "the service does not start until you call `main` or `run`"]
 pub struct Starter {
     sources: Sources,
