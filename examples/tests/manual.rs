@@ -259,9 +259,19 @@ fn split_anchor(link: &str) -> (&str, Option<&str>) {
 fn exists(file: &Path, anchor: Option<&str>) -> bool {
     let file = root().join(file);
     match anchor {
-        Some(anchor) => fs::read_to_string(file).is_ok_and(|text| Page::parse(&text).anchors.contains(anchor)),
+        Some(anchor) => fs::read_to_string(&file).is_ok_and(|text| {
+            let markdown = if has_extension(&file, "rs") { doc_comments(&text) } else { text };
+            Page::parse(&markdown).anchors.contains(anchor)
+        }),
         None => file.exists(),
     }
+}
+
+/// The Markdown in the doc comments of a source file.
+fn doc_comments(code: &str) -> String {
+    let lines = code.lines().map(str::trim_start);
+    let comments = lines.map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")).unwrap_or_default());
+    comments.collect::<Vec<_>>().join("\n")
 }
 
 /// The Rust code in these directories, with continued string literals joined.

@@ -3,6 +3,8 @@
 mdBook serves only `docs`, but the pages also link to other files of the repository. Each such file or directory becomes a page below
 `repository/`, and its links are followed in turn. A page of the manual that the summary does not list is an error. The decision
 records have their own index instead, and reach the site as linked files.
+
+A link to a source file whose text is the path of a Rust item leads to the item's API documentation, if the site has that.
 """
 
 import json
@@ -16,14 +18,14 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
-API_PAGE = DOCS / "reference/rust-api.md"
 DECISIONS_INDEX = DOCS / "decisions/README.md"
 
 CODE_BLOCK = r"^ *(?P<fence>`{3,}).*?^ *(?P=fence) *$"
 CODE_SPAN = r"(?P<ticks>`+).*?(?P=ticks)"
 LINK = r"\]\((?P<target>[^)\s]+)\)"
+API_LINK = r"\[`(?P<item>quorate\w*(?:::\w+)*)`\]\((?P<file>[^)#\s]+\.rs)(?P<section>#[^)\s]+|)\)"
 # Code comes first, so that text in it is never taken for a link.
-CODE_OR_LINK = re.compile(f"{CODE_BLOCK}|{CODE_SPAN}|{LINK}", re.MULTILINE | re.DOTALL)
+CODE_OR_LINK = re.compile(f"{CODE_BLOCK}|{CODE_SPAN}|{API_LINK}|{LINK}", re.MULTILINE | re.DOTALL)
 
 # A chapter in mdBook's JSON.
 Chapter = dict[str, Any]
@@ -50,6 +52,8 @@ class Site:
 
     def rewrite_links(self, source: Path, markdown: str) -> str:
         def replace(match: re.Match[str]) -> str:
+            if match["item"]:
+                return f"[`{match['item']}`]({self.api_link(source, match['item'], match['file'], match['section'])})"
             target = match["target"]
             if target is None or target.startswith("#") or re.match(r"[a-z]+:", target):
                 return match[0]
@@ -71,6 +75,19 @@ class Site:
             self.pages.add(file)
             self.pending.append(file)
         return os.path.relpath(site_path(file), site_path(source).parent) + separator + anchor
+
+    def api_link(self, source: Path, item: str, target: str, section: str) -> str:
+        """Links to the API documentation of an item, or to its source file in a site without that."""
+        file = Path(os.path.normpath(source.parent / target))
+        page = api_page(item, file) if file in self.files else None
+        if page is None:
+            self.errors.append(f"{source.relative_to(ROOT)}: {target} does not define {item}")
+            return target
+        if not os.environ.get("QUORATE_SITE_HAS_API"):
+            return self.link(source, target)
+        if section:
+            page = page.partition("#")[0] + section
+        return os.path.relpath(f"api/{page}", site_path(source).parent)
 
     def linked_chapters(self) -> list[Chapter]:
         """Creates the pages that are linked to, but are not in the summary."""
@@ -120,13 +137,24 @@ def site_path(file: Path) -> Path:
     return path.with_name(f"{path.name}.md")
 
 
-def link_crates(markdown: str) -> str:
-    """Links the crate at the start of each table row to its API documentation."""
-
-    def replace(match: re.Match[str]) -> str:
-        return f"| [`{match[1]}`](../api/{match[1].replace('-', '_')}/index.html) |"
-
-    return re.sub(r"^\| `([a-z-]+)` \|", replace, markdown, flags=re.MULTILINE)
+def api_page(item: str, file: Path) -> str | None:
+    """The page that rustdoc writes for a module, a type or a method, or None if the file does not define it."""
+    parts = re.fullmatch(r"(?P<module>[a-z_]+(?:::[a-z_]+)*)(?:::(?P<type>[A-Z]\w*)(?:::(?P<method>\w+))?)?", item)
+    if parts is None:
+        return None
+    directory = parts["module"].replace("::", "/")
+    if parts["type"] is None:
+        module = directory.partition("/")[2]
+        endings = (f"/src/{module}.rs", f"/src/{module}/mod.rs") if module else ("/src/lib.rs",)
+        return f"{directory}/index.html" if file.as_posix().endswith(endings) else None
+    code = file.read_text(encoding="utf-8")
+    definition = re.search(rf"^pub (struct|enum|trait) {parts['type']}\b", code, re.MULTILINE)
+    if definition is None:
+        return None
+    page = f"{directory}/{definition[1]}.{parts['type']}.html"
+    if parts["method"] is None:
+        return page
+    return f"{page}#method.{parts['method']}" if re.search(rf"\bfn {parts['method']}\b", code) else None
 
 
 def new_chapter(name: str, content: str, path: Path) -> Chapter:
@@ -163,8 +191,6 @@ def main() -> None:
         chapter["path"] = str(site_path(file))
         chapter["source_path"] = chapter["path"]
         chapter["content"] = site.rewrite_links(file, chapter["content"])
-    if os.environ.get("QUORATE_SITE_HAS_API"):
-        listed[API_PAGE]["content"] = link_crates(listed[API_PAGE]["content"])
     append_linked_files(book["items"], site.linked_chapters())
     if site.errors:
         sys.exit("\n".join(site.errors))
