@@ -15,6 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from launcher import Process, eventually, free_port
 
 DIRECTORY, BINARY = sys.argv[1:]
+README = Path(__file__).resolve().parents[2] / "README.md"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -31,6 +32,12 @@ class Copy:
         """Returns the fencing token."""
         return int(HTTP.open(f"http://127.0.0.1:{self.port}/orders/7/pay", b"", timeout=30).read().split()[-1])
 
+    def check_first_curl(self) -> None:
+        """Sends the README's first request. The response must be the one that it shows, apart from the fencing token."""
+        path, shown = re.findall(r"^\$ curl -X POST localhost:8080(\S+)\n(.* )\d+$", README.read_text(), re.MULTILINE)[0]
+        response = HTTP.open(f"http://127.0.0.1:{self.port}{path}", b"", timeout=30).read().decode()
+        assert re.fullmatch(rf"{re.escape(shown)}\d+", response), f"the README does not show this response: {response}"
+
     def reports(self) -> list[str]:
         return re.findall(r"writing the report for .*\n", self.log.read_text())
 
@@ -42,6 +49,7 @@ with contextlib.ExitStack() as stack:
     member = {f"QUORATE_MEMBER_{name}_ADDR": f"127.0.0.1:{free_port(PORTS)}" for name in ["CLIENT", "PEER", "ADMIN"]}
     member["XDG_STATE_HOME"] = stack.enter_context(tempfile.TemporaryDirectory())
     first = Copy(stack, member)
+    first.check_first_curl()
     second = Copy(stack, member)
 
     # With separate members, the second copy's token would be behind after the first copy's series.
