@@ -743,7 +743,7 @@ fn rolling_upgrade_can_enable_tls_and_be_rolled_back() {
 #[test]
 #[ignore = "scripts/released runs it"]
 fn rolling_upgrade_from_0_8_with_tls_can_be_rolled_back() {
-    let released = released_binary(V0_8);
+    let released = released_binary(V0_8.commit);
     on_sample_ports(options(), async |cluster| {
         let pki = Pki::new().await?;
         let web = pki.issue("web").await?;
