@@ -21,8 +21,9 @@ pub struct Stat {
     /// The zxid of the change that created the node. It increases with each creation, so it can serve as a fencing
     /// token.
     pub czxid: u64,
-    /// The zxid of the last data change, or of the creation. It never repeats at one path, so a write can
-    /// [require it](crate::Set::mzxid).
+    /// The zxid of the last data change, or of the creation. It does not repeat at one path, so a write can
+    /// [require it](crate::Set::mzxid). Like any zxid, it can repeat if the ensemble returns to copies of its data
+    /// directories. Restoring a backup gives every node a new mzxid instead.
     pub mzxid: u64,
     /// The zxid of the last creation or deletion of a direct child.
     pub pzxid: u64,

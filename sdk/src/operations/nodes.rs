@@ -286,7 +286,8 @@ impl<'a> Set<'a> {
     /// # Errors
     ///
     /// The request fails with [`Error::BadVersion`] if the node has another mzxid. If the ensemble's feature level is
-    /// below 9, it fails with [`Error::Refused`] and changes nothing.
+    /// below 9, it fails with [`Error::Refused`] and changes nothing. An idle client learns of a raised level with its next
+    /// heartbeat.
     pub fn mzxid(mut self, mzxid: u64) -> Self {
         self.mzxid = ExpectedMzxid::Required(mzxid);
         self

@@ -163,11 +163,13 @@ pub enum Op {
     EnrolObserver,
     /// Applies a set, a delete or a multi. An operation whose node does not have the required mzxid fails with
     /// `BadVersion`. Fails with `BadArguments` below feature level 9.
+    #[doc(hidden)]
     Conditional(Conditional),
 }
 
 impl Op {
     /// Returns the write of an [`Op::Conditional`], and any other operation as it is.
+    #[doc(hidden)]
     #[must_use]
     pub fn without_conditions(&self) -> &Self {
         match self {
@@ -313,6 +315,7 @@ pub enum MultiOp {
 /// let conditional = Conditional::new(delete, vec![Some(Zxid(7))]).expect("a delete has one operation");
 /// let op = Op::Conditional(conditional);
 /// ```
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Conditional {
     write: Box<Op>,

@@ -90,13 +90,13 @@ pub const RULES: u32 = 2;
 /// 6. The history of settings has the grants and quota of the settings, and its records name their true authors.
 /// 7. One command to join a wait queue ([`Op::Join`]), and one to leave it ([`Op::Leave`]).
 /// 8. The sequence numbers of a wait queue wrap while it is empty, and never get an eleventh digit.
-/// 9. A set, a delete and a check can require the mzxid of their node ([`Op::Conditional`]).
+/// 9. A set, a delete and a check can require the mzxid of their node.
 pub const LEVEL_MAX: u32 = 9;
 
 /// The feature level that observers require.
 pub const OBSERVER_LEVEL: u32 = 4;
 
-/// The feature level of [`Op::Conditional`].
+/// The feature level from which a write can require the mzxid of a node.
 pub const CONDITIONAL_LEVEL: u32 = 9;
 
 /// The feature level from which the rules for the history of settings apply.
