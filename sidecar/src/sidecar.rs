@@ -217,9 +217,8 @@ async fn build_subsystems(
         metrics.sessions.clone(),
         stop_clients.clone(),
     );
-    let leaving = sessions.leaving().clone();
     let member =
-        Member::new(id, ensemble, replica.clone(), leaving, occupancies, security.clone(), metrics.storage.clone());
+        Member::new(id, ensemble, replica.clone(), &sessions, occupancies, security.clone(), metrics.storage.clone());
     let member = Arc::new(member);
     member.ensemble().report_warnings_of(Arc::<Member>::downgrade(&member));
     let context = Context { sessions, member, access, metrics, tracker: TaskTracker::new(), stop_clients, stop_admin };

@@ -142,7 +142,7 @@ impl Sessions {
         &self.metrics
     }
 
-    pub(crate) fn authenticator(&self) -> &Authenticator {
+    pub(crate) fn authenticator(&self) -> &Arc<Authenticator> {
         &self.authenticator
     }
 

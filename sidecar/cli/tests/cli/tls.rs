@@ -225,6 +225,23 @@ fn a_rejected_jwt_is_logged_once_with_the_reason() {
 }
 
 #[test]
+fn a_key_set_without_a_usable_key_is_logged_and_reported() {
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&keys, format!(r#"{{"keys": [{{"kty": "OKP", "crv": "Ed25519", "x": "{}"}}]}}"#, "B".repeat(42) + "A"))
+        .unwrap();
+    let mut member =
+        Standalone::start(&format!("|--jwt-keys={}|--jwt-issuer=acme|--jwt-audience=quorate", keys.path().display()));
+    let endpoint = member.endpoint("http");
+    let is_reported = || run(command("check|--endpoint").arg(&endpoint)).out.contains("all tokens for --jwt-keys");
+    assert!(!is_reported());
+
+    fs::write(&keys, r#"{"keys": [{"kty": "EC", "crv": "P-521", "kid": "next"}]}"#).unwrap();
+
+    assert!(member.process.err("ignoring JWT keys").contains("next (EC P-521)"));
+    eventually_blocking("the warning", is_reported);
+}
+
+#[test]
 fn a_backup_client_takes_backups_under_any_policy_and_is_not_an_operator() {
     let member = Standalone::start("|--tls-authority=DIR/authority.pem|--backup-clients=x509:CN=backup");
     let succeeds = |line: &str| run(command(line).current_dir(&member.dir)).code == Some(0);

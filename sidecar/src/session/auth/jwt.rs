@@ -133,6 +133,8 @@ struct StoredSet {
 
 #[derive(Deserialize)]
 struct StoredKey {
+    /// An entry without a type is only unusable, and does not invalidate the set.
+    #[serde(default)]
     kty: String,
     kid: Option<String>,
     #[serde(rename = "use")]
@@ -214,6 +216,10 @@ impl JwtKeys {
                 }
             }
         }
+    }
+
+    pub(super) fn has_usable_key(&self) -> bool {
+        self.keys.load().has_usable_key()
     }
 
     /// Verifies a token's signature and claims.
@@ -493,6 +499,7 @@ pub(super) mod tests {
             (UNUSABLE_SET, false),
             ("", false),
             (&original, true),
+            (r#"{"keys": [{"kid": "without a type"}]}"#, false),
         ] {
             std::fs::write(&file, text).unwrap();
             tokio::time::timeout(POLL_INTERVAL * 2, keys.clone().reload_on_change()).await.unwrap_err();

@@ -103,6 +103,21 @@ impl Authenticator {
         }
     }
 
+    /// A warning if an issuer's tokens are all rejected, because none of its keys is usable.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let flag = if self.jwt.as_ref().is_some_and(|jwt| !jwt.has_usable_key()) {
+            "--jwt-keys"
+        } else if self.accounts.as_ref().is_some_and(|accounts| !accounts.has_usable_key()) {
+            "--service-accounts"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "all tokens for {flag} are rejected, because no signing key is usable; make their issuer sign with RS256, \
+             ES256, ES384 or EdDSA"
+        ))
+    }
+
     /// The identities of a connection before it sends a credential.
     pub(crate) fn of_connection(&self, transport: &Transport) -> Principal {
         let mut principal = Principal::default();

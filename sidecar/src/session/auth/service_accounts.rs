@@ -79,7 +79,7 @@ impl ServiceAccounts {
             Some(keys) => self.keys.store(Arc::new(keys)),
             None => {
                 self.fetch_keys().await?;
-                if !self.keys.load().has_usable_key() {
+                if !self.has_usable_key() {
                     return Err(KeysError::Fetch { source: "none is supported".into(), hint: UNSUPPORTED_HINT });
                 }
             }
@@ -148,6 +148,10 @@ impl ServiceAccounts {
     /// Whether a token that was just rejected may be signed with a new key, which is being fetched.
     pub(super) fn awaits_keys(&self) -> bool {
         self.doubted_at.lock().is_some_and(|at| at.elapsed() < FETCH_WITHIN)
+    }
+
+    pub(super) fn has_usable_key(&self) -> bool {
+        self.keys.load().has_usable_key()
     }
 
     pub(super) fn lists(&self, subject: &str) -> bool {
@@ -297,6 +301,10 @@ mod tests {
 
         let token = token(&Signer::new(), "system:serviceaccount:shop:web", "quorate.prod");
         assert_eq!(accounts.check(&token, SystemTime::now()), Err(JwtError::NotFromCluster));
+        let replica = Arc::new(Replica::empty(quorate_tree::MemberId(1)));
+        let authenticator =
+            Authenticator { accounts: Some(accounts), ..Authenticator::new(Superusers::default(), None, replica) };
+        assert!(authenticator.warning().unwrap().contains("all tokens for --service-accounts are rejected"));
     }
 
     #[test]
