@@ -18,6 +18,7 @@ const RELEASED: &str = concat!(
     include_str!("released/655f3466.txt"),
     include_str!("released/c7323e47.txt"),
     include_str!("released/e825d3b3.txt"),
+    include_str!("released/5c63c61c.txt"),
 );
 const FILES: [&str; 6] = [
     "quorate/v1/tree.proto",

@@ -31,6 +31,7 @@ const RELEASED: &str = concat!(
     include_str!("../../../../integration/released/655f3466.txt"),
     include_str!("../../../../integration/released/c7323e47.txt"),
     include_str!("../../../../integration/released/e825d3b3.txt"),
+    include_str!("../../../../integration/released/5c63c61c.txt"),
 );
 
 #[test]
