@@ -52,12 +52,18 @@ def documented_zookeeper(site: Installation) -> dict[str, str]:
     return {"ZOOKEEPER": site.manual.inline("Other clients", ":2181").replace(":", f".{site.members.name}.svc:")}
 
 
-def start_load(site: Installation, values: Document | None = None, apps: list[str] = APPLICATIONS, replicas: int = 2) -> "Load":
-    """Installs the chart, and connects the applications as the manual describes."""
+def start_load(
+    site: Installation,
+    values: Document | None = None,
+    apps: list[str] = APPLICATIONS,
+    replicas: int = 2,
+    environment: dict[str, str] | None = None,
+) -> "Load":
+    """Installs the chart, and connects the applications as the manual describes. All but the Java holder get `environment`."""
     site.install(site.documented_values("Connect a service", "clients:") | (values or {}))
     site.become_operator()
     issue_certificate(site, site.manual.block("Other clients", "tls issue web"))
-    load = Load(site, documented_connection(site), documented_zookeeper(site))
+    load = Load(site, with_variables(documented_connection(site), environment or {}), documented_zookeeper(site))
     load.start(apps, replicas)
     return load
 
