@@ -144,6 +144,8 @@ def upgrade(site: Installation) -> None:
     site.binary = images.previous_binary()
     # The applications are built with the current SDK. Until the observers are upgraded, they use the crash delay of 0.8.0.
     load = start_load(site, {"image": {"tag": PREVIOUS}}, environment={"QUORATE_CRASH_DELAY": "0s"})
+    # A new ensemble has a lower feature level if one of its members has started late.
+    site.operator("quorate upgrade finish")
     authority = site.members.secret("quorate-authority")
     assert load.http_ttls() == {40}
 
