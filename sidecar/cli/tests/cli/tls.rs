@@ -237,7 +237,7 @@ fn a_key_set_without_a_usable_key_is_logged_and_reported() {
 
     fs::write(&keys, r#"{"keys": [{"kty": "EC", "crv": "P-521", "kid": "next"}]}"#).unwrap();
 
-    assert!(member.process.err("ignoring JWT keys").contains("next (EC P-521)"));
+    member.process.logged("next (EC P-521)");
     eventually_blocking("the warning", is_reported);
 }
 
