@@ -50,7 +50,7 @@ async fn locks_and_registrations_outlast_a_blocked_background_runtime() {
     let lock = json!({"id": "a", "path": locks::PATH, "ttl_ms": 10_000, "wait_ms": 5_000});
     locks::post(&http, "acquire", lock).await.ok();
     http.post(registrar::REGISTER, registrar::orders(json!([]))).await.ok();
-    let consul = json!({"Name": "web", "Port": 80, "Check": {"TTL": "10s"}});
+    let consul = json!({"Name": "web", "Address": "127.0.0.1", "Port": 80, "Check": {"TTL": "10s"}});
     assert_eq!(http.send(Method::PUT, "/v1/agent/service/register", consul.to_string()).await.status, 200);
     let registered = registrar::node(&client).await.unwrap();
     // Longer than the timeouts of the sessions.
