@@ -33,7 +33,9 @@ async fn last_missed(client: &Client, path: &str) -> Option<SystemTime> {
 /// Runs a replica until it has dealt with the due time at 03:00 on this day of January 2020. Returns its number of runs.
 async fn run_until_day(client: &Client, path: &str, job: JobBuilder, day: u8) -> usize {
     let replica = Replica::start(job, Code::Succeeds);
-    until_record(client, path, |record| record["due"] == format!("2020-01-{day:02}T03:00:00Z")).await;
+    let due = format!("2020-01-{day:02}T03:00:00Z");
+    // A replica that is stopped between taking a due time and starting its code gives the due time back.
+    until_record(client, path, |record| record["due"] == due && record["runs"][0]["outcome"] != "running").await;
     replica.stop().await
 }
 
