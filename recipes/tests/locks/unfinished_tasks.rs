@@ -163,7 +163,8 @@ async fn work_that_is_dropped_with_its_recipe_delays_its_successor() {
 async fn work_that_is_aborted_by_closing_the_client_delays_its_successor() {
     for recipe in Recipe::ALL {
         let close = async |_: &Replica, client: &Client| {
-            assert!(client.clone().close(5 * GRACE).await.unwrap().is_complete());
+            let drained = client.clone().close(5 * GRACE).await.unwrap();
+            assert!(drained.is_complete(), "{recipe:?}: {drained:?}");
         };
         let gap = gap(recipe, Reaction::Ignore, close).await;
         assert!(gap >= AFTER_THE_DELAY.start, "{recipe:?}: {gap:?}");

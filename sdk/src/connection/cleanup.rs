@@ -51,9 +51,9 @@ async fn run(core: Arc<Core>, mut jobs: mpsc::Receiver<Job>, pending: Pending) {
             Some(denied_job) = in_flight.next() => match denied_job {
                 // The permission may never return, so these must not hold up other releases.
                 Some(job) => denied.push(release_when_permitted(&core, job)),
-                None => pending.add(-1),
+                None => pending.count_completed(),
             },
-            Some(()) = denied.next() => pending.add(-1),
+            Some(()) = denied.next() => pending.count_completed(),
             // The channel stays open while the client is alive, because the client holds a sender.
             Some(job) = jobs.recv(), if in_flight.len() < RELEASES_IN_FLIGHT_MAX => {
                 in_flight.push(release(&core, job));

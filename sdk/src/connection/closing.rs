@@ -19,7 +19,11 @@ use std::{
 use futures_util::future::join;
 use tokio::runtime::Handle;
 
-use super::{core::Core, janitor::Janitor, state::SessionState};
+use super::{
+    core::Core,
+    janitor::{Janitor, Progress},
+    state::SessionState,
+};
 
 /// How long a drop may block an async thread, and how long it waits while disconnected.
 const BRIEFLY: Duration = Duration::from_millis(200);
@@ -38,7 +42,8 @@ pub struct Drained {
     /// The number of tasks and threads that were still working under a lock, because they could not be stopped. The
     /// session and its locks are then kept until they finish.
     pub locked_work_left: usize,
-    /// The number of deletions that the [`Janitor`] had not finished.
+    /// The number of deletions that the [`Janitor`] had not finished. A deletion is not counted if the janitor receives
+    /// it during the last step, which closes the session. To have a persistent node deleted, drop its guard beforehand.
     pub releases_left: usize,
     /// Whether the ensemble confirmed that the session is closed, or the client had no live session. If `false`, and no
     /// work under a lock is left, the session expires after its timeout. So does a session that the client had already
@@ -47,9 +52,9 @@ pub struct Drained {
 }
 
 impl Drained {
-    fn new(core: &Core, janitor: &Janitor, session_closed: bool) -> Self {
+    fn new(core: &Core, releases_left: usize, session_closed: bool) -> Self {
         let locked_work_left = core.locked_work.len() + core.holders.len();
-        Self { tasks_left: core.tasks.len(), locked_work_left, releases_left: janitor.pending(), session_closed }
+        Self { tasks_left: core.tasks.len(), locked_work_left, releases_left, session_closed }
     }
 
     /// Returns `true` if nothing was left unfinished.
@@ -80,7 +85,7 @@ pub(crate) async fn close(core: &Arc<Core>, janitor: &Janitor, within: Duration)
     tracing::error!(
         "the session stays open, because blocked code still holds a lock; wait for it, or kill the process"
     );
-    let drained = Drained::new(core, janitor, false);
+    let drained = Drained::new(core, janitor.pending(), false);
     let core = core.clone();
     let janitor = janitor.clone();
     core.clone().runtime.shared().spawn(async move {
@@ -99,8 +104,11 @@ async fn until_work_stops(core: &Core) {
 /// Closes the session, and stops the client.
 async fn finish(core: &Core, janitor: &Janitor, within: Duration) -> Drained {
     core.stop.run_until_cancelled(core.delayed_releases.wait()).await;
+    // Ignore later releases. Recipes send them in reaction to the closed session, whose ephemeral nodes are gone.
+    let sent = janitor.progress().sent;
     let closed = core.runtime.timeout(within, core.close_session()).await;
-    let drained = Drained::new(core, janitor, matches!(closed, Ok(Ok(()))));
+    let releases = Progress { sent, ..janitor.progress() };
+    let drained = Drained::new(core, releases.pending(), matches!(closed, Ok(Ok(()))));
     core.stop.cancel();
     core.own_tasks.close();
     // These tasks stop immediately, unless the user-supplied runtime is not being driven.

@@ -126,16 +126,36 @@ struct Shared {
 // The released guards are unwind safe. No application code runs under the locks in here.
 impl RefUnwindSafe for Shared {}
 
-/// The number of releases that have been sent but not completed. Receivers are notified only when it reaches zero.
+/// Counts the client's releases. Receivers are notified only when all of them have completed.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Pending(watch::Sender<usize>);
+pub(super) struct Pending(watch::Sender<Progress>);
 
 impl Pending {
-    pub(super) fn add(&self, change: isize) {
-        self.0.send_if_modified(|pending| {
-            *pending = pending.saturating_add_signed(change);
-            *pending == 0 && self.0.receiver_count() > 0
+    fn count_sent(&self) {
+        self.0.send_if_modified(|progress| {
+            progress.sent += 1;
+            false
         });
+    }
+
+    pub(super) fn count_completed(&self) {
+        self.0.send_if_modified(|progress| {
+            progress.completed += 1;
+            progress.pending() == 0 && self.0.receiver_count() > 0
+        });
+    }
+}
+
+/// The numbers of sent and completed releases since the client started.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    pub(super) sent: u64,
+    pub(super) completed: u64,
+}
+
+impl Progress {
+    pub(super) fn pending(self) -> usize {
+        usize::try_from(self.sent.saturating_sub(self.completed)).unwrap_or(usize::MAX)
     }
 }
 
@@ -209,6 +229,10 @@ impl Janitor {
 
     /// Returns the number of releases that have been sent but not completed.
     pub fn pending(&self) -> usize {
+        self.progress().pending()
+    }
+
+    pub(super) fn progress(&self) -> Progress {
         *self.shared.pending.0.borrow()
     }
 
@@ -218,8 +242,8 @@ impl Janitor {
     ///
     /// This method is cancel safe.
     pub async fn idle(&self) {
-        let mut pending = self.shared.pending.0.subscribe();
-        pending.wait_for(|pending| *pending == 0).await.expect("`self` keeps the sender");
+        let mut progress = self.shared.pending.0.subscribe();
+        progress.wait_for(|progress| progress.pending() == 0).await.expect("`self` keeps the sender");
     }
 
     pub(crate) fn in_namespace(&self, ns: Namespace) -> Self {
@@ -232,7 +256,7 @@ impl ReleaseSlot {
     ///
     /// If the client's runtime has shut down, nothing is deleted, and ephemeral nodes remain until the session expires.
     pub fn send(self, release: Release) {
-        self.shared.pending.add(1);
+        self.shared.pending.count_sent();
         let shared = self.shared.clone();
         if let [Target::Entry(paths)] = &release.targets[..]
             && let Ok(op) = delete_entry(&shared.outbox, &self.ns, paths)
@@ -294,7 +318,7 @@ pub(crate) struct FirstAttempt(Option<(ReleaseSlot, Release)>);
 impl FirstAttempt {
     pub(crate) fn confirm(mut self) {
         if let Some((slot, _)) = self.0.take() {
-            slot.shared.pending.add(-1);
+            slot.shared.pending.count_completed();
         }
     }
 }

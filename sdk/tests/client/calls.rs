@@ -421,6 +421,33 @@ async fn close_waits_for_pending_cleanup() {
 }
 
 #[quorate_testkit::test]
+async fn close_reports_unfinished_cleanup() {
+    let mut peer = Peer::start().await;
+    let (client, _conn) = peer.opened(peer.client()).await;
+    client.janitor().reserve().await.unwrap().send(Release::node("/held"));
+
+    let drained = soon("closing", client.close(Duration::from_millis(100))).await.unwrap();
+
+    assert_eq!(drained.releases_left, 1);
+}
+
+#[quorate_testkit::test]
+async fn close_does_not_report_guards_that_are_dropped_with_the_session() {
+    let mut peer = Peer::start().await;
+    let (client, mut conn) = peer.opened(peer.client()).await;
+    let guard = client.janitor().reserve().await.unwrap().on_drop(Release::node("/member"));
+
+    let closing = tokio::spawn(client.close(PATIENCE));
+    let close = conn.request().await;
+    assert!(matches!(close.op, Some(Op::Close(_))));
+    drop(guard);
+    conn.done(&close).await;
+
+    let drained = soon("closing", closing).await.unwrap().unwrap();
+    assert!(drained.is_complete(), "{drained:?}");
+}
+
+#[quorate_testkit::test]
 async fn transaction_error_identifies_the_failed_operation() {
     let mut peer = Peer::start().await;
     let (client, mut conn) = peer.opened(peer.client().namespace("app")).await;
