@@ -790,6 +790,10 @@ async fn an_upgrade_is_finished_by_all(cluster: &mut Cluster, released: &OsStr) 
 
     ensure!(admin.finish_upgrade().await?.level == LEVEL_MAX);
     ensure!(admin.finish_upgrade().await?.level_before == LEVEL_MAX, "a second call must change nothing");
+    // A quorum commits the new level. If this member stopped before receiving it, the others would reject it instead.
+    let client = Client::builder([cluster.endpoint(last)]).connect().await?;
+    client.exists("/").linearizable().await?;
+    close(client).await?;
 
     cluster.stop(last).await?;
     start_released(cluster, last, released)?;
