@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use quorate::Client;
 use quorate_sidecar::{
-    Address, BuildOptions, Config, Sidecar,
+    Address, MemberId, Settings, Sidecar,
     testing::{TestEnsemble, free_port},
 };
 use rustls::{
@@ -54,14 +54,13 @@ async fn member_with_tls() -> anyhow::Result<()> {
     std::fs::write(&ca, made.certificate_pem())?;
     let peer = Address::loopback(free_port());
     let client = Address::loopback(free_port());
-    let mut config = Config::new(quorate_tree::MemberId(1), dir.path().join("data"), format!("1={peer}").parse()?);
-    config.peer_addr = peer;
-    config.client_addr = Some(client.clone());
-    config.admin_addr = None;
-    let mut tls = quorate_sidecar::Tls::default();
-    tls.authority = Some(authority);
-    tls.client_auth = quorate_sidecar::ClientAuth::Optional;
-    let member = Sidecar::build_with(config, BuildOptions::default().tls(tls)).await?;
+    let mut settings = Settings::new(MemberId(1), dir.path().join("data"), format!("1={peer}").parse()?);
+    settings.ensemble.peer_addr = peer;
+    settings.listeners.client_addr = Some(client.clone());
+    settings.listeners.admin_addr = None;
+    settings.tls.authority = Some(authority);
+    settings.tls.client_auth = quorate_sidecar::ClientAuth::Optional;
+    let member = Sidecar::start(settings).await?;
 
     let client = Client::builder(format!("https://{client}")).tls(quorate::Tls::new().ca(ca)).connect().await?;
     client.create("/secured").await?;

@@ -5,7 +5,7 @@ use std::{convert::Infallible, path::PathBuf, time::Duration};
 use futures_util::{StreamExt, future::join_all};
 use quorate::{ChangeReason, Client, Tls};
 use quorate_recipes::Mutex;
-use quorate_sidecar::{Address, Config, Running, Settings, Sidecar, Voters, internal::Monitor, testing::free_port};
+use quorate_sidecar::{Address, Running, Settings, Sidecar, Voters, internal::Monitor, testing::free_port};
 use quorate_testkit::{
     certificates::{DAY, TestCa},
     failpoint::Blocked,
@@ -36,13 +36,11 @@ impl Setup {
         let mut members = Vec::new();
         let mut logs = Vec::new();
         for (id, peer_addr) in voters.iter() {
-            let mut config = Config::new(id, dir.path().join(id.to_string()), voters.clone());
-            config.peer_addr = peer_addr.clone();
-            config.client_addr = Some(Address::loopback(free_port()));
-            config.admin_addr = None;
-            config.zookeeper_addr = None;
-            logs.push(config.data_dir.join("log"));
-            let mut settings = Settings::from(config);
+            let mut settings = Settings::new(id, dir.path().join(id.to_string()), voters.clone());
+            settings.ensemble.peer_addr = peer_addr.clone();
+            settings.listeners.client_addr = Some(Address::loopback(free_port()));
+            settings.listeners.admin_addr = None;
+            logs.push(settings.storage.data_dir.join("log"));
             settings.tls.authority = Some(dir.path().join("authority.pem"));
             settings.tls.operators = vec!["x509:CN=orders".into()];
             members.push(Sidecar::start(settings).await.unwrap());

@@ -1293,7 +1293,8 @@ async fn error_of_a_balancer_says_that_its_view_is_stale() {
 
 #[quorate_testkit::test]
 async fn service_whose_instances_have_died_stays_listed_until_its_node_is_deleted() {
-    let builder = TestEnsemble::builder().members(1).settings(|config| config.reap_period = Duration::from_secs(1));
+    let builder =
+        TestEnsemble::builder().members(1).settings(|settings| settings.ensemble.reap_period = Duration::from_secs(1));
     let ensemble = builder.start().await.unwrap();
     let operator = client(&ensemble).await;
     // The second round follows a prune.

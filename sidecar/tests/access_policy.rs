@@ -293,7 +293,7 @@ async fn backup_requires_an_operator_or_a_backup_grant() {
     // The digest of super:secret.
     let builder = TestEnsemble::builder()
         .members(1)
-        .settings(|config| config.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
+        .settings(|settings| settings.auth.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
     let ensemble = builder.start().await.unwrap();
     let local = || Admin::new(ensemble.endpoints()).unwrap();
     local().finish_upgrade().await.unwrap();

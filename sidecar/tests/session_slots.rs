@@ -29,7 +29,7 @@ async fn attach(ensemble: &TestEnsemble, authorization: Option<&str>) -> Result<
 #[ignore = "second tier: long"]
 async fn operator_gets_a_session_when_other_clients_are_rejected() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(10)).memory_limit(32 << 20);
-    let ensemble = builder.settings(|config| config.super_digest = DIGEST.parse().ok()).start().await.unwrap();
+    let ensemble = builder.settings(|settings| settings.auth.super_digest = DIGEST.parse().ok()).start().await.unwrap();
     let mut sessions = Vec::new();
     for _ in 0..128 {
         sessions.push(attach(&ensemble, None).await.unwrap());

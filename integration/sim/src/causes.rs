@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use quorate_integration::{admin, ensemble::Ensemble};
-use quorate_sidecar::SidecarError;
+use quorate_sidecar::{ServerError, internal::error_chain};
 
 use crate::{
     fault::{Fault, Kind},
@@ -74,13 +74,15 @@ async fn metrics(id: u8, members: &Members) -> Result<String> {
 fn explains(kind: Kind, exit: &Exit) -> bool {
     match exit {
         Ok(()) => kind == Kind::Stop,
-        Err(SidecarError::Removed(_)) => kind == Kind::Removed,
+        Err(ServerError::Removed(_)) => kind == Kind::Removed,
         // A disk may be stale or unreadable, but its contents must never produce a diverged replica.
-        Err(SidecarError::Damaged(reason)) => {
+        Err(error @ ServerError::Damaged(_)) => {
             matches!(kind, Kind::OldDisk | Kind::OtherDisk | Kind::FlippedBit | Kind::Removed)
-                && !reason.contains("differs from")
+                && !error_chain(error).contains("differs from")
         }
-        Err(SidecarError::Ensemble(reason)) => kind == Kind::FullDisk && reason.contains("No space left"),
+        Err(error @ (ServerError::Ensemble(_) | ServerError::Gateway(_) | ServerError::Socket(_))) => {
+            kind == Kind::FullDisk && error_chain(error).contains("No space left")
+        }
         Err(_) => false,
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate::Admin;
 use quorate_integration::ensemble::Ensemble;
 use quorate_sidecar::{
-    Address, BuildOptions, Config, Feed, Settings, SidecarError, Voters,
+    Address, Feed, ServerError, Settings, Voters,
     internal::{MemoryBudget, is_injected},
 };
 use quorate_tree::MemberId;
@@ -50,8 +50,7 @@ pub(crate) struct Members {
 }
 
 struct Member {
-    config: Config,
-    options: BuildOptions,
+    settings: Settings,
     /// Whether the operator keeps it running. That is not so for unused spares, removed members and abandoned members, and
     /// [`Ensemble::ids`] omits them.
     is_managed: bool,
@@ -65,7 +64,7 @@ struct Run {
 }
 
 /// How the process of a sidecar exited: after a requested shutdown, or with an error.
-pub(crate) type Exit = Result<(), SidecarError>;
+pub(crate) type Exit = Result<(), ServerError>;
 
 impl Members {
     /// Configures the sidecars without starting them.
@@ -76,24 +75,23 @@ impl Members {
         let member = |id| {
             let mut feed = Feed::new(address(Listener::Feed, id));
             feed.observers_max = 1;
-            let mut options = BuildOptions::default()
-                .snapshot_log_bytes(plan.snapshot_log_bytes)
-                .segment_bytes(plan.segment_bytes)
-                .feed((plan.observers > 0).then_some(feed));
-            let mut config = Config::new(MemberId(id), format!("member-{id}"), voters(&initial, dialed));
+            let mut settings = Settings::new(MemberId(id), format!("member-{id}"), voters(&initial, dialed));
             if observers.contains(&id) {
-                config = Config::observer(format!("observer-{id}"));
-                options = options.join((1..observers.start).map(|id| dialed(Listener::Feed, id)));
+                settings = Settings::observer(format!("observer-{id}"));
+                settings.ensemble.join = (1..observers.start).map(|id| dialed(Listener::Feed, id)).collect();
             }
-            config.client_addr = Some(address(Listener::Client, id));
-            config.peer_addr = address(Listener::Peer, id);
-            config.admin_addr = Some(address(Listener::Admin, id));
-            config.zookeeper_addr = Some(address(Listener::ZooKeeper, id));
-            config.super_digest = Some(OPERATOR_DIGEST.parse().expect("the digest is valid"));
-            config.tick = plan.tick;
-            config.election_timeout = plan.election_timeout;
-            config.reap_period = plan.reap_period;
-            (id, Member { config, options, is_managed: initial.contains(&id) || observers.contains(&id), run: None })
+            settings.storage.snapshot_log_bytes = Some(plan.snapshot_log_bytes);
+            settings.storage.segment_bytes = Some(plan.segment_bytes);
+            settings.ensemble.feed = (plan.observers > 0).then_some(feed);
+            settings.listeners.client_addr = Some(address(Listener::Client, id));
+            settings.ensemble.peer_addr = address(Listener::Peer, id);
+            settings.listeners.admin_addr = Some(address(Listener::Admin, id));
+            settings.zookeeper.address = Some(address(Listener::ZooKeeper, id));
+            settings.auth.super_digest = Some(OPERATOR_DIGEST.parse().expect("the digest is valid"));
+            settings.sessions.tick = plan.tick;
+            settings.ensemble.election_timeout = plan.election_timeout;
+            settings.ensemble.reap_period = plan.reap_period;
+            (id, Member { settings, is_managed: initial.contains(&id) || observers.contains(&id), run: None })
         };
         let ids = 1..observers.end;
         let serving = ids.clone().skip(plan.first_serves_only_a_reader.into()).collect();
@@ -126,13 +124,12 @@ impl Members {
 
     /// Sets `--ensemble` for the next start of a member.
     pub(crate) fn set_list(&mut self, id: u8, list: &[u8]) {
-        self.member(id).config.ensemble = voters(list, self.dialed);
+        self.member(id).settings.ensemble.voters = voters(list, self.dialed);
     }
 
     /// Sets `--join` for the next start of a member.
     pub(crate) fn set_join(&mut self, id: u8, members: &[u8]) {
-        let member = self.member(id);
-        member.options = member.options.clone().join(members.iter().map(|id| address(Listener::Peer, *id)));
+        self.member(id).settings.ensemble.join = members.iter().map(|id| address(Listener::Peer, *id)).collect();
     }
 
     /// Whether the sidecar has a process, managed or not.
@@ -149,13 +146,13 @@ impl Members {
 
     /// Starts a second process of a member on its host, which serves no clients.
     pub(crate) fn start_twin(&mut self, id: u8) {
-        let mut config = self.members[&id].config.clone();
-        config.data_dir = "twin".into();
-        config.peer_addr = address(Listener::Peer, TWIN);
-        config.client_addr = Some(address(Listener::Client, TWIN));
-        config.admin_addr = None;
-        config.zookeeper_addr = None;
-        self.twin = Some(Run::start(id, self.members[&id].options.clone().apply_to(config)));
+        let mut settings = self.members[&id].settings.clone();
+        settings.storage.data_dir = "twin".into();
+        settings.ensemble.peer_addr = address(Listener::Peer, TWIN);
+        settings.listeners.client_addr = Some(address(Listener::Client, TWIN));
+        settings.listeners.admin_addr = None;
+        settings.zookeeper.address = None;
+        self.twin = Some(Run::start(id, settings));
     }
 
     pub(crate) fn kill_twin(&mut self) {
@@ -213,7 +210,7 @@ impl Members {
 
     /// The managed sidecars that are not observers.
     pub(crate) fn managed_members(&self) -> Vec<u8> {
-        self.ids().into_iter().filter(|id| !self.members[id].config.is_observer()).collect()
+        self.ids().into_iter().filter(|id| !self.members[id].settings.is_observer()).collect()
     }
 
     /// An admin client for these sidecars.
@@ -233,7 +230,8 @@ impl Members {
 
     /// Fails unless the wanted members and the observers all report that exactly the wanted members are the voters.
     pub(crate) async fn check_voters(&self) -> Result<()> {
-        for id in self.ids().into_iter().filter(|id| self.wanted.contains(id) || self.members[id].config.is_observer())
+        for id in
+            self.ids().into_iter().filter(|id| self.wanted.contains(id) || self.members[id].settings.is_observer())
         {
             let seats = self.admin(&[id])?.members().await?.seats;
             let voters = || seats.iter().filter(|seat| seat.voter);
@@ -258,13 +256,13 @@ impl Members {
 
     /// The observers that are running and not paused.
     pub(crate) fn observers_awake(&self) -> Vec<u8> {
-        let is_awake = |id: &u8| self.members[id].config.is_observer() && !Host::from(*id).is_paused();
+        let is_awake = |id: &u8| self.members[id].settings.is_observer() && !Host::from(*id).is_paused();
         self.running().into_iter().filter(is_awake).collect()
     }
 
     /// The data directory of a sidecar.
     pub(crate) fn disk(&self, id: u8) -> &Path {
-        &self.members[&id].config.data_dir
+        &self.members[&id].settings.storage.data_dir
     }
 }
 
@@ -314,9 +312,9 @@ fn serve(settings: Settings, stop: oneshot::Receiver<()>, exit: &Mutex<Option<Ex
                 running.shutdown().await;
                 Ok(())
             }
-            failure = running.failed() => Err(failure),
+            failure = running.fatal_error() => Err(failure),
             () = tokio::time::sleep(Duration::from_secs(2)), if is_injected("end-without-a-fault") => {
-                Err(SidecarError::Ensemble("injected failure".into()))
+                Err(ServerError::Ensemble(Arc::new(std::io::Error::other("injected failure"))))
             }
         }
     });
@@ -347,11 +345,11 @@ impl Ensemble for Members {
     }
 
     fn tick(&self) -> Duration {
-        self.members[&1].config.tick
+        self.members[&1].settings.sessions.tick
     }
 
     fn election_timeout(&self) -> Duration {
-        self.members[&1].config.election_timeout
+        self.members[&1].settings.ensemble.election_timeout
     }
 
     fn rest(&self) -> Duration {
@@ -365,7 +363,7 @@ impl Ensemble for Members {
         let client_socket = self.has_sockets.then(|| socket(id).into());
         let member = self.member(id);
         ensure!(member.run.is_none(), "sidecar {id} is already running");
-        let mut settings = member.options.clone().apply_to(member.config.clone());
+        let mut settings = member.settings.clone();
         settings.listeners.http_addr = http_addr;
         settings.listeners.client_socket = client_socket;
         settings.memory_limit = memory_limit;

@@ -9,7 +9,7 @@ use quorate_integration::{
     eventually::{SOON, eventually},
     load::{close, connect},
 };
-use quorate_sidecar::SidecarError;
+use quorate_sidecar::ServerError;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
@@ -168,11 +168,11 @@ impl Trouble {
             self.causes.check_exit(id, &exit)?;
             let is_unwanted = id <= self.member_hosts && !members.wanted().contains(&id);
             match exit {
-                Err(SidecarError::Removed(_) | SidecarError::Damaged(_)) if is_unwanted => {
+                Err(ServerError::Removed(_) | ServerError::Damaged(_)) if is_unwanted => {
                     members.manage(id, false);
                     continue;
                 }
-                Err(SidecarError::Damaged(_)) => members.wipe(id).await?,
+                Err(ServerError::Damaged(_)) => members.wipe(id).await?,
                 _ => {}
             }
             members.start(id).await?;

@@ -98,7 +98,7 @@ impl Ensemble for Local {
     }
 
     fn admin_address(&self, id: u8) -> SocketAddr {
-        let address = self.kit.config(id).admin_addr.as_ref().expect("the kit opens this port");
+        let address = self.kit.settings(id).listeners.admin_addr.as_ref().expect("the kit opens this port");
         address.to_string().parse().expect("the kit gives addresses, not names")
     }
 

@@ -266,7 +266,7 @@ fn observers_keep_their_data_and_follow_an_unrelated_ensemble_only_after_they_ar
             Ok(())
         });
         rejects.await?;
-        ensure!((2..=4).all(|id| !local.kit().config(id).data_dir.join("set-aside").exists()));
+        ensure!((2..=4).all(|id| !local.kit().settings(id).storage.data_dir.join("set-aside").exists()));
 
         local.kill(4).await?;
         local.wipe(4).await?;

@@ -14,7 +14,7 @@ use quorate_integration::{
     local::{in_process, in_process_with},
     raw::{RawSession, status_of},
 };
-use quorate_sidecar::Config;
+use quorate_sidecar::Settings;
 use tokio::{runtime, time::timeout};
 use tonic::Code;
 
@@ -231,9 +231,9 @@ async fn session_keeps_its_timeout(ensemble: &mut impl Ensemble) -> Result<()> {
 
 #[test]
 fn session_keeps_its_timeout_on_a_member_with_a_lower_maximum() {
-    let short_at_two = |config: &mut Config| {
-        if config.id.0 == 2 {
-            config.session_timeout_max = Some(5 * config.tick);
+    let short_at_two = |settings: &mut Settings| {
+        if settings.id.0 == 2 {
+            settings.sessions.timeout_max = Some(5 * settings.sessions.tick);
         }
     };
     in_process_with(|kit| kit.settings(short_at_two), async |local| session_keeps_its_timeout(local).await);

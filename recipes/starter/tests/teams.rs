@@ -7,7 +7,7 @@ use quorate::{Acl, Client, Permissions};
 use quorate_recipes::{
     Config, Discovery, Election, Instance, Mutex, Registry, discovery::Status, job::JobControl, task::describe,
 };
-use quorate_sidecar::{Audit, Audited, BuildOptions, Running, Sidecar, testing::TestEnsemble};
+use quorate_sidecar::{Audited, Running, Sidecar, testing::TestEnsemble};
 use quorate_starter::{Boot, Hold, Result, Service, Starter};
 use quorate_testkit::{
     process::{self, Process},
@@ -92,11 +92,10 @@ impl Teams {
         fs::write(directory.path().join("application.yml"), "spring.config.import: \"zookeeper:\"").unwrap();
         let mut ensemble = timeouts::ensemble(1).start().await.unwrap();
         ensemble.stop(1).await.unwrap();
-        let mut audit = Audit::default();
-        audit.what = Some(Audited::Access);
-        audit.file = Some(Self::audit_file(&directory));
-        let options = BuildOptions::default().audit(audit);
-        let member = Sidecar::build_with(ensemble.config(1).clone(), options).await.unwrap();
+        let mut settings = ensemble.settings(1).clone();
+        settings.audit.what = Some(Audited::Access);
+        settings.audit.file = Some(Self::audit_file(&directory));
+        let member = Sidecar::start(settings).await.unwrap();
         member.ready().await;
 
         let admin = Client::builder(ensemble.endpoints()).connect().await.unwrap().admin();

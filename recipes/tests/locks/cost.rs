@@ -98,7 +98,7 @@ async fn a_client_that_may_not_create_the_key_locks_an_existing_one() {
 #[ignore = "second tier: long"]
 async fn empty_keys_do_not_pile_up() {
     const KEYS: usize = 10_500;
-    let ensemble = timeouts::ensemble(1).settings(|config| config.reap_period = Duration::from_secs(3600));
+    let ensemble = timeouts::ensemble(1).settings(|settings| settings.ensemble.reap_period = Duration::from_secs(3600));
     let ensemble = ensemble.start().await.unwrap();
     let crashed = client(&ensemble).await;
     let client = client(&ensemble).await;

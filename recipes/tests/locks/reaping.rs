@@ -11,7 +11,7 @@ use super::support::client;
 
 async fn fast_reaping(members: u8) -> TestEnsemble {
     let builder = TestEnsemble::builder().members(members).tick(timeouts::TICK);
-    builder.settings(|config| config.reap_period = Duration::from_millis(6)).start().await.unwrap()
+    builder.settings(|settings| settings.ensemble.reap_period = Duration::from_millis(6)).start().await.unwrap()
 }
 
 /// Waits until an unused lock is reaped. Each level of its path takes one sweep, and it has more levels than a test

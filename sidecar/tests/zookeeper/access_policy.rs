@@ -117,11 +117,11 @@ fn all(path: &str) -> Vec<Request<'_>> {
 }
 
 async fn with_policy() -> (TestEnsemble, Client) {
-    let settings = TestEnsemble::builder().tick(timeouts::TICK).settings(|config| {
-        config.super_digest = Some(ROOT.parse().unwrap());
-        config.four_letter_words = "*".parse().unwrap();
+    let builder = TestEnsemble::builder().tick(timeouts::TICK).settings(|settings| {
+        settings.auth.super_digest = Some(ROOT.parse().unwrap());
+        settings.zookeeper.four_letter_words = "*".parse().unwrap();
     });
-    let ensemble = settings.start().await.unwrap();
+    let ensemble = builder.start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();
     admin.finish_upgrade().await.unwrap();
     admin.set_access("mode = \"on\"\n[operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n", None).await.unwrap();

@@ -181,7 +181,7 @@ async fn credentials_belong_to_the_connection_and_not_to_the_session() {
 #[quorate_testkit::test]
 async fn superuser_bypasses_acls() {
     let ensemble = timeouts::ensemble(1)
-        .settings(|config| config.super_digest = Some(U_P.parse().unwrap()))
+        .settings(|settings| settings.auth.super_digest = Some(U_P.parse().unwrap()))
         .start()
         .await
         .unwrap();

@@ -339,7 +339,7 @@ async fn slow_reader_gets_all_replies_in_order() {
 #[quorate_testkit::test]
 async fn connections_per_address_are_limited() {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
-    let ensemble = builder.settings(|config| config.connections_per_address = 3).start().await.unwrap();
+    let ensemble = builder.settings(|settings| settings.listeners.connections_per_address = 3).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);
     let mut clients = Vec::new();
     for _ in 0..3 {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate::Admin;
-use quorate_sidecar::{Address, Audit, Audited, BuildOptions, Config, Running, Sidecar, Voters, testing::free_port};
+use quorate_sidecar::{Address, Audited, Running, Settings, Sidecar, Voters, testing::free_port};
 use quorate_tree::MemberId;
 use quorate_wire::{ConnectRequest, ErrorCode, EventType, Reconfig, Request, Response, SetAcl, XID_PING};
 use tempfile::TempDir;
@@ -38,20 +38,18 @@ impl Member {
         let dir = TempDir::new().unwrap();
         let peer = Address::loopback(free_port());
         let voters: Voters = join.is_none().then(|| (MemberId(id), peer.clone())).into_iter().collect();
-        let config = Config {
-            peer_addr: peer,
-            client_addr: Some(Address::loopback(0)),
-            zookeeper_addr: Some(Address::loopback(0)),
-            admin_addr: None,
-            // The digest of `root:root`.
-            super_digest: "root:qiTlqPLK7XM2ht3HMn02qRpkKIE=".parse().ok(),
-            ..Config::new(MemberId(id), dir.path().join("data"), voters)
-        };
-        let mut audit = Audit::default();
-        audit.what = Some(Audited::Access);
-        audit.file = Some(dir.path().join("audit"));
-        let options = BuildOptions::default().reconfig(true).audit(audit).join(join);
-        Self { id, running: Sidecar::build_with(config, options).await.unwrap(), dir }
+        let mut settings = Settings::new(MemberId(id), dir.path().join("data"), voters);
+        settings.ensemble.peer_addr = peer;
+        settings.ensemble.join = join.into_iter().collect();
+        settings.listeners.client_addr = Some(Address::loopback(0));
+        settings.listeners.admin_addr = None;
+        settings.zookeeper.address = Some(Address::loopback(0));
+        settings.zookeeper.reconfig = true;
+        // The digest of `root:root`.
+        settings.auth.super_digest = "root:qiTlqPLK7XM2ht3HMn02qRpkKIE=".parse().ok();
+        settings.audit.what = Some(Audited::Access);
+        settings.audit.file = Some(dir.path().join("audit"));
+        Self { id, running: Sidecar::start(settings).await.unwrap(), dir }
     }
 
     async fn ready(&self) {

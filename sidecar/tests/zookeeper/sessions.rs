@@ -228,9 +228,9 @@ async fn zookeeper_and_grpc_clients_see_each_others_writes() {
 
 #[quorate_testkit::test]
 async fn sessions_over_the_rate_limit_are_rejected_and_can_retry() {
-    let few = |config: &mut quorate_sidecar::Config| {
-        config.sessions_per_second = 2;
-        config.sessions_burst = Some(3);
+    let few = |settings: &mut quorate_sidecar::Settings| {
+        settings.sessions.per_second = 2;
+        settings.sessions.burst = Some(3);
     };
     let ensemble = TestEnsemble::builder().members(1).settings(few).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);

@@ -10,7 +10,7 @@ use super::client::{Client, Raw, auth, ensemble, eventually, exists, get_data, m
 
 async fn every_word() -> TestEnsemble {
     let builder = TestEnsemble::builder().members(1).tick(Duration::from_secs(2));
-    builder.settings(|config| config.four_letter_words = "*".parse().unwrap()).start().await.unwrap()
+    builder.settings(|settings| settings.zookeeper.four_letter_words = "*".parse().unwrap()).start().await.unwrap()
 }
 
 pub(super) async fn word(address: &str, word: &str) -> String {
@@ -307,9 +307,9 @@ async fn mntr_reports_latencies_sizes_and_quotas() {
 
 #[quorate_testkit::test]
 async fn mntr_counts_rejected_and_dropped_connections_and_auth_failures() {
-    let one_by_one = |config: &mut quorate_sidecar::Config| {
-        config.sessions_per_second = 1;
-        config.sessions_burst = Some(2);
+    let one_by_one = |settings: &mut quorate_sidecar::Settings| {
+        settings.sessions.per_second = 1;
+        settings.sessions.burst = Some(2);
     };
     let ensemble = TestEnsemble::builder().members(1).settings(one_by_one).start().await.unwrap();
     let address = ensemble.zookeeper_endpoint(1);

@@ -28,7 +28,7 @@ impl Setup {
         let ensemble = Runtime::new().unwrap().block_on(async {
             // The digest of super:secret.
             let builder = timeouts::ensemble(1)
-                .settings(|config| config.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
+                .settings(|settings| settings.auth.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
             let ensemble = builder.start().await.unwrap();
             let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
             client.create("/large").data(vec![7u8; 900_000]).await.unwrap();

@@ -31,9 +31,9 @@ struct Setup {
 impl Setup {
     async fn start() -> Self {
         // The election timeout of the observer determines how long it stays ready without hearing from the member.
-        let builder = timeouts::ensemble(1).settings(|config| {
-            if config.is_observer() {
-                config.election_timeout = timeouts::ELECTION;
+        let builder = timeouts::ensemble(1).settings(|settings| {
+            if settings.is_observer() {
+                settings.ensemble.election_timeout = timeouts::ELECTION;
             }
         });
         Self::with(builder).await

@@ -231,7 +231,7 @@ fn status_matches_the_admin_api() {
     ensemble.wait_until_no_session_is_left();
 
     let mut status = ensemble.json(&["status"]);
-    let admin = ensemble.ensemble.as_ref().unwrap().config(1).admin_addr.as_ref().unwrap().to_string();
+    let admin = ensemble.ensemble.as_ref().unwrap().settings(1).listeners.admin_addr.as_ref().unwrap().to_string();
     let (_, served) = crate::process::http_get(&admin, "/api/v1/status").unwrap();
     let mut served: Value = serde_json::from_str(&served).unwrap();
 
@@ -260,7 +260,7 @@ fn member_metrics_reflect_activity() {
         ensemble.out(&["create", path]);
     }
 
-    let admin = ensemble.ensemble.as_ref().unwrap().config(1).admin_addr.as_ref().unwrap().to_string();
+    let admin = ensemble.ensemble.as_ref().unwrap().settings(1).listeners.admin_addr.as_ref().unwrap().to_string();
     let (_, text) = crate::process::http_get(&admin, "/metrics").unwrap();
 
     let value = |series: &str| {

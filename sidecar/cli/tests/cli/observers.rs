@@ -48,7 +48,8 @@ fn all_are_listed_and_a_paused_one_is_flagged(count: u8, feed_max: usize, electi
     assert!(deepest["depth"].as_u64() > Some(1), "{deepest}");
     let paused = ensemble.observers().find(|id| deepest["address"] == address(*id)).unwrap();
     command(paused, "observer list").refused(1, "not available on an observer");
-    let metrics = |id| http_get(&ensemble.config(id).admin_addr.as_ref().unwrap().to_string(), "/metrics").unwrap().1;
+    let metrics =
+        |id| http_get(&ensemble.settings(id).listeners.admin_addr.as_ref().unwrap().to_string(), "/metrics").unwrap().1;
     let gauge =
         |id, name| Some(metrics(id).lines().find(|line| line.starts_with(name))?.rsplit_once(' ')?.1.to_owned());
     eventually_blocking("one tolerated failure", || {

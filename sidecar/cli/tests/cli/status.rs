@@ -159,7 +159,7 @@ fn nearly_full_disk_is_reported_in_logs_status_and_readiness() {
     let told = eventually_blocking("a warning", || Some(status(2)).filter(|told| told.err.contains(warning)));
     let free: Vec<_> = told.out.lines().take(2).filter_map(|line| line.split_whitespace().last()).collect();
     assert!(free[0] == "DISK-FREE" && free[1].trim_end_matches('M').parse::<u64>().is_ok(), "{told:?}");
-    let admin = ensemble.config(2).admin_addr.as_ref().unwrap().to_string();
+    let admin = ensemble.settings(2).listeners.admin_addr.as_ref().unwrap().to_string();
     let is_ready_and_warns = |(code, checks): &(u16, String)| *code == 200 && checks.contains(warning);
     eventually_blocking("a detail of readiness", || {
         http_get(&admin, "/readyz?verbose").ok().filter(is_ready_and_warns)

@@ -283,7 +283,7 @@ async fn a_lock_survives_token_rotations_and_restarts_but_only_for_its_identity(
     for http in [&other, &http] {
         assert_eq!(renew(http).await.json["reason"], "unknown");
     }
-    let directory = h.ensemble.config(1).data_dir.join("lock-sessions");
+    let directory = h.ensemble.settings(1).storage.data_dir.join("lock-sessions");
     let is_forgotten = async || (std::fs::read_dir(&directory).unwrap().count() == 1).then_some(());
     eventually("the session without a token to be forgotten", is_forgotten).await;
     admin.end_tokens("web", None).await.unwrap();

@@ -261,7 +261,7 @@ async fn json_files_are_combined_and_an_error_affects_only_its_service() {
         warning(&h, problem).await;
     }
     // The instance of a file is listed before it is stored.
-    let store = h.ensemble.config(1).data_dir.join("registrations");
+    let store = h.ensemble.settings(1).storage.data_dir.join("registrations");
     let stored = || {
         let files = fs::read_dir(&store).into_iter().flatten().flatten();
         files.filter(|file| file.path().extension().is_some_and(|extension| extension == "json")).count()

@@ -121,7 +121,8 @@ async fn a_client_that_sends_an_oversized_body_to_the_end_receives_the_error() {
 
 #[quorate_testkit::test]
 async fn a_connection_beyond_the_limit_is_closed_until_another_one_closes() {
-    let builder = TestEnsemble::builder().members(1).settings(|config| config.connections_per_address = 1);
+    let builder =
+        TestEnsemble::builder().members(1).settings(|settings| settings.listeners.connections_per_address = 1);
     let h = Harness::with(builder, |_, _| {}).await;
     let http = h.http(1);
     let path = "/api/v1/services";

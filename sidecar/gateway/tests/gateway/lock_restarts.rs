@@ -47,7 +47,7 @@ async fn crash(harness: &mut Harness, sidecar: u8) {
 }
 
 fn directory(harness: &Harness, sidecar: u8) -> PathBuf {
-    harness.ensemble.config(sidecar).data_dir.join("lock-sessions")
+    harness.ensemble.settings(sidecar).storage.data_dir.join("lock-sessions")
 }
 
 fn files(harness: &Harness, sidecar: u8) -> Vec<PathBuf> {

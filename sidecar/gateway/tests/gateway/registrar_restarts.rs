@@ -53,7 +53,7 @@ async fn with_token(h: &Harness, client: &Client, name: &str) -> Http {
 
 /// The file of a sidecar's only registration, and its contents.
 fn stored(h: &Harness, sidecar: u8) -> (PathBuf, Value) {
-    let files = fs::read_dir(h.ensemble.config(sidecar).data_dir.join("registrations")).unwrap();
+    let files = fs::read_dir(h.ensemble.settings(sidecar).storage.data_dir.join("registrations")).unwrap();
     let path = files.map(|file| file.unwrap().path().with_extension("json")).next().unwrap();
     let record = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     (path, record)
@@ -396,7 +396,7 @@ async fn a_restart_keeps_the_time_since_which_a_check_has_been_failing() {
 async fn registrations_of_version_0_3_0_are_restored() {
     let (mut h, _) = start().await;
     h.ensemble.kill(OBSERVER);
-    let directory = h.ensemble.config(OBSERVER).data_dir.join("registrations");
+    let directory = h.ensemble.settings(OBSERVER).storage.data_dir.join("registrations");
     fs::create_dir_all(&directory).unwrap();
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../integration/released/ec4c2d4.registrations");
     for file in fs::read_dir(released).unwrap() {

@@ -94,7 +94,7 @@ async fn diverged_observer_replica_is_replaced() {
     open_session(&member).await;
 
     kit.agreed().await.unwrap();
-    assert!(kit.config(2).data_dir.join("set-aside").exists());
+    assert!(kit.settings(2).storage.data_dir.join("set-aside").exists());
     open_session(&observer).await;
 }
 
@@ -199,7 +199,10 @@ async fn new_observer_misses_no_entry_wherever_its_upstream_pauses() {
 
             kit.ready().await.unwrap();
             kit.agreed().await.unwrap();
-            assert!(!kit.config(2).data_dir.join("set-aside").exists(), "the replica diverged: {moment}, {snapshots}");
+            assert!(
+                !kit.settings(2).storage.data_dir.join("set-aside").exists(),
+                "the replica diverged: {moment}, {snapshots}"
+            );
         }
     }
 }
