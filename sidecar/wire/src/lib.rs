@@ -11,6 +11,8 @@
 //! No input causes a panic, and no memory is allocated for a length until its bytes have arrived. Integers are
 //! big-endian. Null and empty are distinct wherever they are in ZooKeeper 3.9, which is the reference.
 //!
+//! The Rust items of this crate serve the Quorate server and its tools, and may change in any version.
+//!
 //! This example encodes and decodes a request and its response:
 //!
 //! ```

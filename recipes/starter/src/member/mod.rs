@@ -14,11 +14,10 @@ use std::{num::NonZero, process, sync::Arc, thread, time::Duration};
 use parking_lot::Mutex;
 use quorate_recipes::CancellationToken;
 use quorate_sidecar::{
-    Running, ServerError, Settings, Sidecar,
+    MemberId, Running, ServerError, Settings, Sidecar,
     internal::{Monitor, error_chain},
     raise_open_files,
 };
-use quorate_tree::MemberId;
 use tempfile::TempDir;
 use tokio::{runtime, time::timeout};
 use tokio_util::sync::DropGuard;

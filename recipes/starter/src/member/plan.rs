@@ -3,10 +3,9 @@
 use std::{env, fmt::Display, fs::DirBuilder, net::IpAddr, os::unix::fs::DirBuilderExt, path::PathBuf, str::FromStr};
 
 use quorate_sidecar::{
-    Address, Settings, Voters,
+    Address, MemberId, Settings, Voters,
     internal::{AvailableMemory, MemoryLimit, stored_member},
 };
-use quorate_tree::MemberId;
 use serde::de::DeserializeOwned;
 
 use crate::{

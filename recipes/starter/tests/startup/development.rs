@@ -4,9 +4,8 @@ use std::{fs, time::Duration};
 
 use quorate::{Client, SessionId};
 use quorate_recipes::{Discovery, Mutex};
-use quorate_sidecar::{Address, Running, Settings, Sidecar, testing::free_port};
+use quorate_sidecar::{Address, MemberId, Running, Settings, Sidecar, testing::free_port};
 use quorate_testkit::wait::{PATIENCE, eventually};
-use quorate_tree::MemberId;
 use rustix::process::Signal;
 use tempfile::TempDir;
 

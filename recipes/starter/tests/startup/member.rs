@@ -13,11 +13,10 @@ use std::{
 use axum::routing::post;
 use quorate::Client;
 use quorate_recipes::{Discovery, Mutex, discovery::RoundRobin};
-use quorate_sidecar::{Address, Settings, Sidecar, Voters, testing::free_port};
+use quorate_sidecar::{Address, MemberId, Settings, Sidecar, Voters, testing::free_port};
 use quorate_starter::{Hold, Locks, Problem, Result, Service};
 use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use quorate_tls::authority::{Authority, Request};
-use quorate_tree::MemberId;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
