@@ -44,8 +44,8 @@ pub(super) struct Record {
     ensemble_id: u64,
     session: u64,
     password: Vec<u8>,
-    /// Versions before 0.5.0 require this field, and expire the entries that it lists. It must be empty before this
-    /// version renews one of them, or a rollback would release that lock early.
+    /// Always empty. Version 0.9.0 rejects a file without this field, so a rollback would lose the session's locks.
+    #[serde(skip_deserializing)]
     unclaimed: serde_json::Map<String, serde_json::Value>,
 }
 
@@ -67,10 +67,7 @@ impl Store {
                 is_in_place.then_some(record).ok_or_else(|| io::Error::other("the name is not that of its session"))
             });
             match record {
-                Ok(mut record) => {
-                    if !std::mem::take(&mut record.unclaimed).is_empty() {
-                        update(&path, Some(&record));
-                    }
+                Ok(record) => {
                     self.files.lock().insert(record.id(), Arc::default());
                     records.push(record);
                 }

@@ -284,21 +284,25 @@ async fn a_copy_of_the_directory_does_not_take_the_locks_of_a_running_sidecar() 
 }
 
 #[quorate_testkit::test]
-async fn the_expiry_record_of_version_0_4_is_cleared_before_a_renewal() {
+async fn the_unclaimed_field_is_written_for_a_rollback_and_ignored_when_read() {
     let (mut harness, _client) = start_with_observers().await;
     let http = harness.http(2);
     let token = retry(&http, "acquire", json!({"id": "a", "path": PATH})).await.ok()["token"].clone();
     let [file] = files(&harness, 2).try_into().unwrap();
-    let stored = || serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap();
-    harness.ensemble.kill(2);
-    let mut old = stored();
-    old["unclaimed"] = json!({token.to_string(): [0, {"boot_ms": 1, "unix_ms": 1}]});
-    fs::write(&file, old.to_string()).unwrap();
+    let mut without_field = serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap();
+    let written = without_field.as_object_mut().unwrap().remove("unclaimed");
+    assert_eq!(written, Some(json!({})), "version 0.9.0 requires the field");
+    // Version 0.4.0 stored the expiry of locks there.
+    let mut with_expiry = without_field.clone();
+    with_expiry["unclaimed"] = json!({token.to_string(): [0, {"boot_ms": 1, "unix_ms": 1}]});
 
-    harness.ensemble.restart(2).await.unwrap();
+    for stored in [with_expiry, without_field] {
+        harness.ensemble.kill(2);
+        fs::write(&file, stored.to_string()).unwrap();
+        harness.ensemble.restart(2).await.unwrap();
 
-    assert_eq!(renew(&http, "a").await.ok()["token"], token);
-    assert_eq!(stored()["unclaimed"], json!({}), "after a rollback, the lock would expire immediately");
+        assert_eq!(renew(&http, "a").await.ok()["token"], token);
+    }
 }
 
 #[cfg(unix)]
