@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use quorate::{Error, MemberCondition, MemberInfo, MemberStatus, Role};
@@ -258,8 +258,7 @@ fn between(members: &[&MemberStatus], best: &MemberStatus, report: &mut impl FnM
         }
         compare(member.id, member.zxid, &member.version, best, report);
     }
-    // Members of earlier versions do not report their clock.
-    let times = || members.iter().map(|member| member.clock).filter(|clock| *clock > UNIX_EPOCH);
+    let times = || members.iter().map(|member| member.clock);
     let apart = |one: SystemTime, other: SystemTime| one.duration_since(other).unwrap_or_default();
     if let (Some(first), Some(last)) = (times().min(), times().max())
         && apart(last, first) > CLOCKS_APART_MAX

@@ -33,7 +33,7 @@ const DATA_BYTES_MAX: u32 = 4_096;
 const NAME_CHARS_MAX: usize = 200;
 /// An old holder is stuck once this many callers have given up behind it.
 const TURNED_AWAY_MIN: u32 = 3;
-/// Well past the first chance to wrap, and before clients of version 0.7.0 give up at two billion.
+/// Well past the first chance to wrap, and long before the ten digits of a sequence number run out.
 const SEQUENCE_WARNING: u64 = 1_500_000_000;
 const CONCURRENT_READS_MAX: usize = 64;
 /// Some elections of other clients have the nodes of a mutex. Only the path can identify them.

@@ -25,7 +25,7 @@ impl MemoryBudget {
         Self { limit: limit.clamp(Self::LIMIT_MIN, Self::UNLIMITED.limit) }
     }
 
-    /// The budget of a peer, where 0 stands for a version that reports no limit.
+    /// The budget of a peer. A limit of 0 is unknown, as before the first report of that peer.
     pub(crate) fn reported(limit: u64) -> Option<Self> {
         (limit != 0).then(|| Self::new(limit))
     }

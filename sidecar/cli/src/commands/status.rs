@@ -229,7 +229,7 @@ fn others(rows: &[Row]) -> Vec<&status::MemberStatus> {
     let mut others: Vec<&status::MemberStatus> = Vec::new();
     for member in reports().flat_map(|report| &report.status.members) {
         let is_known = reports().any(|report| report.status.id == member.id);
-        // Members of earlier versions do not know whether others are up.
+        // A member that has just started does not know yet whether the others are up.
         if !is_known && member.up.is_some() && others.iter().all(|other| other.id != member.id) {
             others.push(member);
         }

@@ -40,7 +40,7 @@ struct Stored {
     health: StoredHealth,
     session: Option<u64>,
     registered_at_ms: Option<i64>,
-    /// In the order of the definition's checks. Version 0.3.0 has only `health`.
+    /// In the order of the definition's checks. A file that version 0.3.0 stored has only `health`.
     checks: Option<Vec<StoredCheck>>,
     consul: Option<String>,
     resumable: Option<StoredSession>,

@@ -236,7 +236,7 @@ impl<'a> Rollout<'a> {
             let mut readers = self.reports.iter().filter(|report| report.contexts.contains(context));
             readers.any(|report| match report.effect(key, slice::from_ref(context), self.committed.revision) {
                 Some(effect) => effect == Effect::InUse,
-                // A replica that is too old to report effects may use the key.
+                // A replica that binds too many prefixes to track reports no effects, and may use the key.
                 None => report.unbound.is_none(),
             })
         };

@@ -104,12 +104,8 @@ impl Save {
         Ok((backup.zxid(), backup.bytes()))
     }
 
-    /// A reachable member may have no quorum, or be too old to support backups.
+    /// A reachable member may have no quorum.
     async fn explain(&self, error: Error) -> Failure {
-        if let Error::Config { message } = &error {
-            return Failure::new(Exit::Refused, message)
-                .next("upgrade that member, or stop each member in turn and copy its data directory");
-        }
         let is_alone = async { Ok::<_, Failure>(self.ensemble.admin()?.status().await?.may_fail.is_none()) };
         if let Error::Unreachable { message } = &error
             && is_alone.await.is_ok_and(|is_alone| is_alone)
