@@ -59,6 +59,15 @@ REJECTED = {
     "observers.podLabel.team=a": "podLabel",
     "observers.hostPath=relative": "hostPath",
     "members.rolloutGuard=off": "rolloutGuard",
+    # A missing key must not silently turn a feature off.
+    "listenHost=null": "listenHost",
+    "members.rolloutGuard=null": "rolloutGuard",
+    "members.dnsCacheSeconds=null": "dnsCacheSeconds",
+    "observers.initImage=null": "initImage",
+    "tls.createSecrets=null": "createSecrets",
+    "http.lockTtlSeconds=null": "lockTtlSeconds",
+    "backup.maxAgeHours=null": "maxAgeHours",
+    "jobs=null": "jobs",
     "clients[0].serviceAccount=web": "namespace",
     "clients[0].namespace=shop:*": "namespace",
     "clients[0].namespace=shop,clients[0].socket=true,tls.only=true": "the observers have no socket",
@@ -267,7 +276,6 @@ def check_trusted_clock() -> None:
 def check_lock_ttl() -> None:
     for values, expected in {
         "": "40000",
-        "http.lockTtlSeconds=null": "40000",
         "http.lockTtlSeconds=15": "15000",
         # A lock outlasts a paused or restarted container even without a host path.
         "observers.hostPath=": "40000",
@@ -275,7 +283,7 @@ def check_lock_ttl() -> None:
     }.items():
         settings = find(render(f"clients[0].namespace=shop,{values}"), "ConfigMap", "quorate-client")["data"]
         assert settings["QUORATE_LOCK_TTL_MS"] == expected, values
-    say("clients get a default TTL, also with the values of 0.6.0")
+    say("clients get a default TTL")
 
 
 def check_lock_warnings() -> None:
@@ -363,7 +371,6 @@ def check_cron_job_alerts() -> None:
 
     for values, cron_job, alert, hours in [
         ("", "quorate-backup", "QuorateBackupOverdue", 26),
-        ("backup.maxAgeHours=null", "quorate-backup", "QuorateBackupOverdue", 26),
         ("backup.maxAgeHours=170,nameOverride=coord", "coord-backup", "QuorateBackupOverdue", 170),
         ("", "quorate-issuer", "QuorateCertificateRenewalOverdue", 32 * 24),
     ]:

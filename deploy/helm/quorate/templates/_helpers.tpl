@@ -11,14 +11,9 @@
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
-{{/* The value is missing after `helm upgrade --reuse-values` from an earlier chart. */}}
-{{- define "quorate.listenHost" -}}
-{{ .Values.listenHost | default "[::]" }}
-{{- end }}
-
 {{/* Overrides the image's listen addresses if `listenHost` differs from them. Takes (list ROOT PORTS_BY_NAME). */}}
 {{- define "quorate.imageListeners" -}}
-{{- $host := include "quorate.listenHost" (first .) }}
+{{- $host := (first .).Values.listenHost }}
 {{- if ne $host "[::]" }}
 {{- range $name, $port := last . }}
 - { name: QUORATE_{{ $name }}_ADDR, value: "{{ $host }}:{{ $port }}" }
@@ -269,7 +264,7 @@ env:
   - { name: QUORATE_JOIN, value: "{{ index . 2 }}:7501" }
   {{- if eq $values.tls.source "authority" }}
   # Every observer is also a relay, so the capacity for observers grows with their number.
-  - { name: QUORATE_FEED_ADDR, value: "{{ include "quorate.listenHost" $root }}:7501" }
+  - { name: QUORATE_FEED_ADDR, value: "{{ $values.listenHost }}:7501" }
   {{- end }}
   - { name: QUORATE_CLIENT_ADDR, value: "{{ last . }}:7101" }
   {{- with include "quorate.imageListeners" (list $root (dict "PEER" 7201 "ADMIN" 7301)) }}{{ trim . | nindent 2 }}{{ end }}

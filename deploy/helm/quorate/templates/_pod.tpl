@@ -2,11 +2,11 @@
 The values that customize one kind of pod, as YAML. The other templates in this file take the result.
 Takes (list ROOT KIND), where KIND is `members`, `observers`, `backup`, `recovery` or `jobs`.
 
-After `helm upgrade --reuse-values`, keys that the earlier chart did not have are missing. The default security
-contexts are therefore defined here, and not in values.yaml.
+The default security contexts depend on `openShift`, and those of containers yield to the pod's. They are therefore
+defined here, and not in values.yaml.
 */}}
 {{- define "quorate.podValues" -}}
-{{- $values := (first .).Values }}{{ $kind := last . }}{{ $own := get $values $kind | default dict }}
+{{- $values := (first .).Values }}{{ $kind := last . }}{{ $own := get $values $kind }}
 {{- $layers := list $values $own }}
 {{- if eq $kind "recovery" }}
 {{- /* The Job must own the member's files. */}}

@@ -1,6 +1,6 @@
 {{/* `members.rolloutGuard`, or `helm` instead of `policy` if the cluster has no admission policies. */}}
 {{- define "quorate.rolloutGuard" -}}
-{{- $guard := .Values.members.rolloutGuard | default "policy" }}
+{{- $guard := .Values.members.rolloutGuard }}
 {{- if and (eq $guard "policy") (not (include "quorate.since130" .)) }}helm{{ else }}{{ $guard }}{{ end }}
 {{- end }}
 

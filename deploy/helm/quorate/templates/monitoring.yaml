@@ -45,8 +45,7 @@ spec:
 {{- end }}
 {{- $groups := $rules.groups }}
 {{- if .Values.backup.enabled }}
-{{- $hours := .Values.backup.maxAgeHours | default 26 }}
-{{- $groups = include "quorate.cronJobAlerts" (list . "backup" "QuorateBackupOverdue" $hours) | fromYaml | append $groups }}
+{{- $groups = include "quorate.cronJobAlerts" (list . "backup" "QuorateBackupOverdue" .Values.backup.maxAgeHours) | fromYaml | append $groups }}
 {{- end }}
 {{- if include "quorate.createsSecrets" . }}
 {{- /* The issuer runs once a month. */}}

@@ -1,7 +1,7 @@
 {{- $name := include "quorate.name" . }}
 {{- $pod := include "quorate.podValues" (list . "members") | fromYaml }}
 {{- $builtIn := eq .Values.tls.source "authority" }}
-{{- $dnsCache := dig "dnsCacheSeconds" 30 .Values.members | int }}
+{{- $dnsCache := int .Values.members.dnsCacheSeconds }}
 {{- $sleeps := and $dnsCache (include "quorate.since130" .) -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -69,7 +69,7 @@ spec:
               value: {{ include "quorate.ensemble" (list $name .Values.members.initial) }}
             # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
             - { name: QUORATE_JOIN, value: "{{ $name }}-members:7201" }
-            - { name: QUORATE_FEED_ADDR, value: "{{ include "quorate.listenHost" . }}:7501" }
+            - { name: QUORATE_FEED_ADDR, value: "{{ .Values.listenHost }}:7501" }
             {{- with include "quorate.imageListeners" (list . (dict "CLIENT" 7101 "PEER" 7201 "ADMIN" 7301)) }}{{ trim . | nindent 12 }}{{ end }}
             {{- if $builtIn }}
             - { name: QUORATE_TLS_AUTHORITY, value: /etc/quorate/authority.pem }
@@ -92,7 +92,7 @@ spec:
             {{- if and .Values.backup.enabled (not (toJson .Values.extraEnv | contains "QUORATE_BACKUP_CLIENTS")) }}
             - { name: QUORATE_BACKUP_CLIENTS, value: "x509:CN={{ if not $builtIn }}{{ $name }}-{{ end }}backup" }
             {{- end }}
-            {{- include "quorate.env" (list . (include "quorate.listenHost" .)) | nindent 12 }}
+            {{- include "quorate.env" (list . .Values.listenHost) | nindent 12 }}
           ports:
             {{- range include "quorate.clientPorts" . | fromYamlArray }}
             - { name: {{ .name }}, containerPort: {{ .port }} }

@@ -40,7 +40,7 @@ data:
   {{- end }}
   {{- end }}
   {{- if $.Values.http.enabled }}
-  QUORATE_LOCK_TTL_MS: {{ $.Values.http.lockTtlSeconds | default 40 | mul 1000 | quote }}
+  QUORATE_LOCK_TTL_MS: {{ $.Values.http.lockTtlSeconds | mul 1000 | quote }}
   {{- end }}
   QUORATE_TLS_CA: /etc/quorate/ca.pem
   QUORATE_TOKEN_FILE: /etc/quorate/token

@@ -48,7 +48,7 @@ spec:
         {{- $owner := merge (dict) $pod.securityContext $pod.podSecurityContext }}
         # The kubelet creates the directory for root, and does not apply fsGroup to it.
         - name: own-data
-          image: {{ .Values.observers.initImage | default "busybox:1.37" }}
+          image: {{ .Values.observers.initImage }}
           command:
             - sh
             - -ec
@@ -74,7 +74,7 @@ spec:
       {{- end }}
       containers:
         - name: quorate
-          {{- include "quorate.observer" (list . $pod (printf "%s-members" $name) (include "quorate.listenHost" .)) | nindent 10 }}
+          {{- include "quorate.observer" (list . $pod (printf "%s-members" $name) .Values.listenHost) | nindent 10 }}
             {{- include "quorate.observerNamespace" . | nindent 12 }}
             {{- if $socketDirectory }}
             - { name: QUORATE_CLIENT_SOCKET, value: /run/quorate/client.sock }

@@ -1,6 +1,6 @@
 {{/* "true" if the chart's Jobs create the Secrets, and otherwise empty. */}}
 {{- define "quorate.createsSecrets" -}}
-{{- if and (eq .Values.tls.source "authority") (dig "createSecrets" true .Values.tls) }}true{{ end }}
+{{- if and (eq .Values.tls.source "authority") .Values.tls.createSecrets }}true{{ end }}
 {{- end }}
 
 {{/* The template of a pod that runs one `quorate` command. Takes (dict root name args), and optionally `account`, `env` and `secret`. */}}
@@ -27,7 +27,7 @@ spec:
         {{- range $variable, $value := .env }}
         - { name: {{ $variable }}, value: {{ quote $value }} }
         {{- end }}
-      resources: {{- (.root.Values.jobs | default dict).resources | default dict | toYaml | nindent 8 }}
+      resources: {{- .root.Values.jobs.resources | default dict | toYaml | nindent 8 }}
       terminationMessagePolicy: FallbackToLogsOnError
       {{- include "quorate.restricted" $pod | nindent 6 }}
       volumeMounts:
