@@ -1,4 +1,4 @@
-//! Stored data of the released versions, and rolling upgrades from them.
+//! Stored data of the released versions.
 //!
 //! `integration/released/COMMIT.tar.gz` holds data directories of that commit, whose processes were killed with SIGKILL
 //! while a session held a lock, a leadership and a registration. `COMMIT.json` lists the persistent nodes.
@@ -9,44 +9,33 @@
 //! session of an HTTP lock, and the tree has a counter, a job and a history of settings. Since 0.6.0, the policy has a
 //! rule that names an application.
 
-#[cfg(target_os = "linux")]
-mod disks;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env,
-    ffi::{OsStr, OsString},
+    ffi::OsStr,
     fmt::Display,
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
-use quorate::{Acl, Admin, Client, CreateMode, Error};
+use quorate::{Acl, Client, Error};
 use quorate_integration::{
-    cluster::{Cluster, Options, free_address, on_processes},
+    cluster::{Cluster, Options, on_processes},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
-    load::{Creators, close, pause},
-    pki::Pki,
+    load::close,
     process,
     raw::RawSession,
 };
 use quorate_proto::v1::{AttachRequest, CloseRequest, SessionKey, request::Op};
-use quorate_recipes::{Config, Counter, Discovery, Locks, config::History, discovery::Instance};
-use quorate_tree::LEVEL_MAX;
+use quorate_recipes::{Config, Counter, Discovery, config::History, discovery::Instance};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::{
-    backups::{DIGEST, ROOT, directory_and_members, done},
-    conditional_writes::{conditional, delete, is_protocol_violation},
-    members::{grow, try_member},
-};
+use crate::backups::{DIGEST, ROOT, directory_and_members, done};
 
 const V0_1: &str = "80cc9e1";
 const V0_2: Sample =
@@ -111,12 +100,6 @@ fn sample_options(members: u8) -> Options {
 
 fn sample_file(commit: &str, extension: &str) -> PathBuf {
     Path::new(quorate_integration::DIRECTORY).join(format!("released/{commit}.{extension}"))
-}
-
-/// The binary of a released commit.
-fn released_binary(commit: &str) -> OsString {
-    let variable = format!("QUORATE_RELEASED_BINARY_{commit}");
-    env::var_os(&variable).unwrap_or_else(|| panic!("{variable} is not set: run scripts/released"))
 }
 
 /// Runs one scenario at a time, because the members in the samples listen on fixed ports.
@@ -427,386 +410,4 @@ fn backups_verify_and_restore_whole() {
             has_policy_and_token(cluster, sample).await
         });
     }
-}
-
-/// The feature level is not raised, so every machine can also roll back.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn rolling_upgrade_and_rollback_lose_nothing_under_load() {
-    for sample in [V0_2, V0_3, V0_4, V0_5, V0_6] {
-        upgrade_and_roll_back(sample);
-    }
-}
-
-#[test]
-#[ignore = "scripts/released runs it"]
-fn upgrade_from_0_7_can_be_rolled_back_until_it_is_finished() {
-    upgrade_and_roll_back(V0_7);
-
-    let released = released_binary(V0_7.commit);
-    on_sample_ports(options(), async |cluster| {
-        restore(cluster, V0_1).await?;
-        cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
-        cluster.all_ready().await?;
-        let admin = Admin::new([cluster.endpoint(1)])?;
-        ensure!(eventually("the level of 0.7.0", SOON, || admin.finish_upgrade()).await?.level == 7);
-        for id in [1, 2] {
-            cluster.stop(id).await?;
-            cluster.start(id).await?;
-            cluster.all_ready().await?;
-        }
-        an_upgrade_is_finished_by_all(cluster, &released).await
-    });
-}
-
-#[test]
-#[ignore = "scripts/released runs it"]
-fn upgrade_from_0_8_and_its_rollback_lose_nothing_under_load() {
-    upgrade_and_roll_back(V0_8);
-}
-
-#[test]
-#[ignore = "scripts/released runs it"]
-fn upgrade_from_0_8_refuses_mzxid_conditions_until_it_is_finished() {
-    let released = released_binary(V0_8.commit);
-    on_sample_ports(options(), async |cluster| {
-        restore(cluster, V0_1).await?;
-        cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
-        cluster.all_ready().await?;
-        let admin = Admin::new([cluster.endpoint(1)])?;
-        ensure!(eventually("the level of 0.8.0", SOON, || admin.finish_upgrade()).await?.level == 8);
-        let client = Client::builder(cluster.endpoints()).connect().await?;
-        client.create(COUNTED).await?;
-        only_recipes_work_without_conditions(cluster).await?;
-
-        for id in [1, 2] {
-            cluster.stop(id).await?;
-            cluster.start(id).await?;
-            cluster.all_ready().await?;
-            only_recipes_work_without_conditions(cluster).await?;
-        }
-        an_upgrade_is_finished_by_all(cluster, &released).await?;
-
-        let read = client.get(COUNTED).linearizable().await?;
-        client.delete(COUNTED).mzxid(read.stat.mzxid).await?;
-        close(client).await
-    });
-}
-
-const COUNTED: &str = "/counted";
-
-/// Checks that each member serves a counter, and that none applies a write that requires an mzxid.
-async fn only_recipes_work_without_conditions(cluster: &Cluster) -> Result<()> {
-    for id in cluster.ids() {
-        let client = Client::builder([cluster.endpoint(id)]).connect().await?;
-        let count = Counter::new(&client, COUNTED)?.increment().await?;
-        let mzxid = client.get(COUNTED).await?.stat.mzxid;
-
-        let refused = client.delete(COUNTED).mzxid(mzxid).await;
-        ensure!(matches!(refused, Err(Error::Refused { .. })), "member {id}: {refused:?}");
-        is_protocol_violation(&cluster.endpoint(id), conditional(delete(COUNTED), &[mzxid])).await?;
-
-        ensure!(Counter::new(&client, COUNTED)?.get().await? == count, "member {id} deleted the node");
-        close(client).await?;
-    }
-    Ok(())
-}
-
-fn upgrade_and_roll_back(sample: Sample) {
-    let released = released_binary(sample.commit);
-    on_sample_ports(sample_options(4), async |cluster| {
-        let current = process::binary()?.into_os_string();
-        start_sample(cluster, sample, &released).await?;
-
-        // The access policy allows local clients to write below /second.
-        let creators = Creators::start(cluster, "/second/upgrade", 4).await?;
-        // The observer runs the current version under released voters, and the released version under current ones.
-        for binary in [&current, &released, &current] {
-            for id in cluster.ids() {
-                cluster.stop(id).await?;
-                start_in_sample(cluster, id, binary)?;
-                cluster.all_ready().await?;
-                creators.more(100).await?;
-            }
-        }
-        creators.finish().await?.check(cluster).await?;
-        has_policy_and_token(cluster, sample).await
-    });
-}
-
-/// 0.4.0 has a prerelease of the Raft library, which marks the votes of a leadership transfer differently.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn mixed_versions_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_4);
-}
-
-/// 0.6.0 has a shorter election timeout, and gives up on requests sooner.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn members_of_0_6_and_current_ones_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_6);
-}
-
-#[test]
-#[ignore = "scripts/released runs it"]
-fn members_of_0_8_and_current_ones_elect_and_transfer_to_each_other_under_load() {
-    elect_and_transfer(V0_8);
-}
-
-fn elect_and_transfer(sample: Sample) {
-    let released = released_binary(sample.commit);
-    on_sample_ports(sample_options(4), async |cluster| {
-        let current = process::binary()?.into_os_string();
-        start_sample(cluster, sample, &released).await?;
-        let admin = Admin::new(VOTERS.map(|id| cluster.endpoint(id)))?.user(ROOT);
-        let creators = Creators::start(cluster, "/second/mixed", 2).await?;
-
-        // Two steps of an upgrade, and one of a rollback.
-        let mut binaries = BTreeMap::from(VOTERS.map(|id| (id, &released)));
-        for (replaced, binary) in [(2, &current), (3, &current), (2, &released)] {
-            cluster.stop(replaced).await?;
-            binaries.insert(replaced, binary);
-            start_in_sample(cluster, replaced, binary)?;
-            cluster.all_ready().await?;
-            for id in VOTERS {
-                let transferred = eventually("the transfer succeeds", SOON, || async {
-                    admin.transfer(id.into()).await?;
-                    ensure!(cluster.leader_of(&VOTERS).await? == id, "another member leads");
-                    anyhow::Ok(())
-                });
-                transferred.await?;
-                creators.more(20).await?;
-                cluster.kill(id).await?;
-                creators.more(20).await?;
-                start_in_sample(cluster, id, binaries[&id])?;
-                cluster.all_ready().await?;
-            }
-        }
-        creators.finish().await?.check(cluster).await
-    });
-}
-
-/// `quorate lock` uses the SDK of its version. Each holder creates the same directory, which fails if another one holds.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn released_sdks_and_the_queue_commands_exclude_each_other() {
-    on_processes(options(), async |cluster| {
-        let client = Client::builder(cluster.endpoints()).connect().await?;
-        ensure!(client.admin().status().await?.level == LEVEL_MAX);
-        let locks = Locks::new(&client, "/locks")?.wait(SOON).run_within(SOON);
-        let held = cluster.data(1).with_file_name("held");
-        let released = async |commit: &str| {
-            for _ in 0..10 {
-                let mut command = tokio::process::Command::new(released_binary(commit));
-                command.args(["lock", "--endpoint", &cluster.endpoint(1), "raced", "--"]);
-                command.args(["sh", "-c", r#"mkdir "$0" && sleep 0.02 && rmdir "$0""#]).arg(&held);
-                let output = command.kill_on_drop(true).output().await?;
-                ensure!(output.status.success(), "{commit}: {output:?}");
-            }
-            anyhow::Ok(())
-        };
-        let current = async {
-            for _ in 0..100 {
-                let held = held.clone();
-                let work = locks.run("raced", move |_| async move {
-                    fs::create_dir(&held).context("two holders")?;
-                    pause(Duration::from_millis(5)).await;
-                    anyhow::Ok(fs::remove_dir(&held)?)
-                });
-                work.await?;
-            }
-            anyhow::Ok(())
-        };
-
-        let commits = SAMPLES.map(|sample| sample.commit).into_iter().chain([V0_1]);
-        tokio::try_join!(futures_util::future::try_join_all(commits.map(&released)), current)?;
-        Ok(())
-    });
-}
-
-/// Upgrades the members from version 0.1.0 one at a time, and then rolls the last one back.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn rolling_upgrade_from_0_1_loses_nothing_under_load() {
-    let released = released_binary(V0_1);
-    on_sample_ports(options(), async |cluster| {
-        restore(cluster, V0_1).await?;
-        for id in cluster.ids() {
-            start_released(cluster, id, &released)?;
-        }
-        cluster.all_ready().await?;
-
-        let creators = Creators::start(cluster, "/upgrade", 4).await?;
-        for id in cluster.ids() {
-            creators.more(200).await?;
-            cluster.stop(id).await?;
-            cluster.start(id).await?;
-            cluster.ready(id).await?;
-        }
-        creators.more(200).await?;
-        let back = 3;
-        cluster.stop(back).await?;
-        start_released(cluster, back, &released)?;
-        cluster.ready(back).await?;
-        creators.more(200).await?;
-        creators.finish().await?.check(cluster).await?;
-
-        cluster.converged().await?;
-        session_resumes(cluster).await?;
-        an_upgrade_is_finished_by_all(cluster, &released).await
-    });
-}
-
-/// The first membership change raises the feature level, as `quorate upgrade finish` does.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn rolling_upgrade_is_reversible_in_any_order_until_membership_changes() {
-    let released = released_binary(V0_1);
-    on_sample_ports(options(), async |cluster| {
-        restore(cluster, V0_1).await?;
-        cluster.ids().into_iter().try_for_each(|id| start_released(cluster, id, &released))?;
-        cluster.all_ready().await?;
-        let creators = Creators::start(cluster, "/upgrade", 1).await?;
-        for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
-            for (id, is_new) in [true, false].into_iter().flat_map(|is_new| order.map(|id| (id, is_new))) {
-                cluster.stop(id).await?;
-                if is_new {
-                    cluster.start(id).await?
-                } else {
-                    start_released(cluster, id, &released)?
-                }
-                cluster.all_ready().await?;
-                creators.more(10).await?;
-            }
-        }
-        creators.finish().await?.check(cluster).await?;
-
-        cluster.crash(1).await?;
-        cluster.crash(2).await?;
-        for change in [format!("add 4={}", free_address()), format!("move 3 {}", free_address())] {
-            let (code, said) = try_member(cluster, &[1], &change).await?;
-            ensure!(code == Some(1) && said.contains("member 3 runs version"), "{said}");
-        }
-        cluster.crash(3).await?;
-        grow(cluster, &[4]).await?;
-
-        cluster.stop(3).await?;
-        start_released(cluster, 3, &released)?;
-        ensure!(!cluster.ended(3).await?.success(), "the old version must fail to read its log");
-        eprintln!("the released version says: {}", cluster.log(3).lines().last().unwrap_or_default());
-        // With an empty disk, the old version starts, but the other members reject it.
-        cluster.wipe(3).await?;
-        start_released(cluster, 3, &released)?;
-        let refusal = || std::future::ready(cluster.log(1).find("member 3 runs an older version").ok_or("not yet"));
-        eventually("the released version is refused", SOON, refusal).await?;
-        cluster.crash(3).await?;
-        cluster.converged().await.map(drop)
-    });
-}
-
-/// The upgrade doubles as the first of the two rolling restarts that enable TLS.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn rolling_upgrade_can_enable_tls_and_be_rolled_back() {
-    let released = released_binary(V0_1);
-    on_sample_ports(options(), async |cluster| {
-        restore(cluster, V0_1).await?;
-        for id in cluster.ids() {
-            start_released(cluster, id, &released)?;
-        }
-        cluster.all_ready().await?;
-        let pki = Pki::new().await?;
-        let creators = Creators::start(cluster, "/upgrade", 4).await?;
-
-        cluster.set_arguments([pki.member_arguments(), vec!["--insecure".into()]].concat());
-        for id in cluster.ids() {
-            cluster.stop(id).await?;
-            cluster.start(id).await?;
-            cluster.ready(id).await?;
-            creators.more(50).await?;
-        }
-        cluster.set_arguments(Vec::new());
-        for id in cluster.ids() {
-            cluster.stop(id).await?;
-            start_released(cluster, id, &released)?;
-            cluster.ready(id).await?;
-            creators.more(50).await?;
-        }
-
-        creators.finish().await?.check(cluster).await?;
-        cluster.converged().await.map(drop)
-    });
-}
-
-/// Only the new members and the client have the post-quantum key exchange.
-#[test]
-#[ignore = "scripts/released runs it"]
-fn rolling_upgrade_from_0_8_with_tls_can_be_rolled_back() {
-    let released = released_binary(V0_8.commit);
-    on_sample_ports(options(), async |cluster| {
-        let pki = Pki::new().await?;
-        let web = pki.issue("web").await?;
-        cluster.kill_all().await?;
-        cluster.set_arguments(pki.member_arguments());
-        for id in cluster.ids() {
-            cluster.wipe(id).await?;
-            start_released(cluster, id, &released)?;
-        }
-        cluster.all_ready().await?;
-        let endpoints = [1, 2, 3].map(|id| format!("https://{}", cluster.client_address(id)));
-        let client = Client::builder(endpoints.to_vec()).tls(web).session_timeout(SOON).connect().await?;
-        client.create("/over-tls").mode(CreateMode::Ephemeral).await?;
-        let creators = Creators::start(cluster, "/upgrade", 4).await?;
-
-        for binary in [process::binary()?.into(), released.clone()] {
-            for id in cluster.ids() {
-                cluster.stop(id).await?;
-                start_released(cluster, id, &binary)?;
-                cluster.ready(id).await?;
-                creators.more(50).await?;
-                client.set("/over-tls", "kept").await?;
-                ensure!(!cluster.log(id).contains("TLS handshake failed"), "{}", cluster.log(id));
-            }
-        }
-
-        close(client).await?;
-        creators.finish().await?.check(cluster).await?;
-        cluster.converged().await.map(drop)
-    });
-}
-
-/// The feature level can be raised only after all members are upgraded, and then locks the released version out.
-async fn an_upgrade_is_finished_by_all(cluster: &mut Cluster, released: &OsStr) -> Result<()> {
-    let last = 3;
-    let admin = Admin::new([cluster.endpoint(1)])?;
-    let early = admin.finish_upgrade().await.map_err(|error| error.to_string());
-    ensure!(early.as_ref().is_err_and(|error| error.contains("member 3 runs version")), "{early:?}");
-    cluster.stop(last).await?;
-    let alone = admin.finish_upgrade().await.map_err(|error| error.to_string());
-    ensure!(alone.as_ref().is_err_and(|error| error.contains("member 3 does not answer")), "{alone:?}");
-    cluster.start(last).await?;
-    cluster.ready(last).await?;
-
-    ensure!(admin.finish_upgrade().await?.level == LEVEL_MAX);
-    ensure!(admin.finish_upgrade().await?.level_before == LEVEL_MAX, "a second call must change nothing");
-    // A quorum commits the new level. If this member stopped before receiving it, the others would reject it instead.
-    let client = Client::builder([cluster.endpoint(last)]).connect().await?;
-    client.exists("/").linearizable().await?;
-    close(client).await?;
-
-    cluster.stop(last).await?;
-    start_released(cluster, last, released)?;
-    // The old version finds an unknown command in its log, and exits without changing anything.
-    let ended = cluster.ended(last).await?;
-    ensure!(!ended.success(), "the old version exited with {ended}");
-    cluster.start(last).await?;
-    cluster.ready(last).await?;
-    cluster.converged().await.map(drop)
-}
-
-fn start_released(cluster: &mut Cluster, id: u8, binary: &OsStr) -> Result<()> {
-    let mut command = Command::new(binary);
-    command.args(cluster.arguments(id)).stdin(Stdio::null());
-    cluster.start_with(id, command)
 }
