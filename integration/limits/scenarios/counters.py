@@ -10,7 +10,7 @@ from launcher import eventually
 
 from .. import backups
 from ..contenders import Contender, Curator, Kazoo, Rust
-from ..server import SHORT_SESSIONS, SUPERUSER, Server
+from ..server import SHORT_SESSIONS, Server
 from ..shop import JOB, Shop
 from ..snapshot_editor import set_counter
 from ..testbed import Testbed
@@ -20,7 +20,8 @@ LOCK = "/locks/old"
 CYCLE = 2**30
 RUST_LIMIT = 9_999_990_000
 LAST_NUMBER = 9_999_999_999
-BEFORE_WRAPPING = "--initial-feature-level=7"
+# The name of a holder's node, without its number.
+STORED_HOLDER = f"{LOCK}/_c_00000000-0000-4000-8000-000000000000-lock-"
 
 
 def empty_queue_wraps(bed: Testbed, boundary: int) -> None:
@@ -41,9 +42,9 @@ def empty_queue_wraps(bed: Testbed, boundary: int) -> None:
 
 
 def busy_queue_passes_31_bits(bed: Testbed) -> None:
-    member = _member_with_counter(bed, LOCK, 2**31 - 5, BEFORE_WRAPPING)
+    member = _member_with_busy_queue(bed, 2**31 - 5)
     relay = _relay(member)
-    _upgrade_while_held(member, relay[0])
+    _succeed_stored_holder(member, relay[0])
     _pass_along(member, *relay)
     assert min(_numbers(member)) > 2**31, _numbers(member)
     relay[-1].release()
@@ -51,11 +52,11 @@ def busy_queue_passes_31_bits(bed: Testbed) -> None:
 
 
 def busy_queue_stops_at_ten_digits(bed: Testbed) -> None:
-    member = _member_with_counter(bed, LOCK, RUST_LIMIT - 100, BEFORE_WRAPPING)
+    member = _member_with_busy_queue(bed, RUST_LIMIT - 100)
     relay = _relay(member)
     curator = Curator(member, LOCK)
     kazoo = Kazoo(member, LOCK)
-    _upgrade_while_held(member, relay[0])
+    _succeed_stored_holder(member, relay[0])
     _pass_along(member, *relay)
 
     _advance_counter(member, RUST_LIMIT)
@@ -84,9 +85,15 @@ def job_continues(bed: Testbed, boundary: int) -> None:
     member.run("job", "run", JOB)
 
 
-def _member_with_counter(bed: Testbed, path: str, counter: int, *flags: str) -> Server:
-    member = Server(bed, SHORT_SESSIONS, *flags).start()
-    member.run("create", "-p", path)
+def _member_with_busy_queue(bed: Testbed, counter: int) -> Server:
+    """The stored queue has never been empty, so its numbers have not wrapped. Its holder is persistent, to survive the restore."""
+    return _member_with_counter(bed, LOCK, counter, f"{STORED_HOLDER}{counter - 1}")
+
+
+def _member_with_counter(bed: Testbed, path: str, counter: int, *children: str) -> Server:
+    member = Server(bed, SHORT_SESSIONS).start()
+    for node in (path, *children):
+        member.run("create", "-p", node)
     backup = backups.save(member)
     set_counter(backup, path.rpartition("/")[2], counter)
     backups.restore(member, backup)
@@ -120,9 +127,11 @@ def _enqueue(member: Server, waiter: Contender) -> None:
     eventually("the waiter is queued after the holder", lambda: max(_numbers(member)) > last)
 
 
-def _upgrade_while_held(member: Server, holder: Contender) -> None:
-    holder.acquire()
-    member.run("upgrade", "finish", "--auth", SUPERUSER)
+def _succeed_stored_holder(member: Server, successor: Contender) -> None:
+    [number] = _numbers(member)
+    _enqueue(member, successor)
+    member.run("rm", f"{STORED_HOLDER}{number}")
+    successor.wait_for_grant()
     _expect_report(member)
 
 
