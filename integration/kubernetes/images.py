@@ -42,7 +42,7 @@ def previous_source() -> Path:
 
 @functools.cache
 def previous_binary() -> Path:
-    if prebuilt := os.environ.get(f"QUORATE_RELEASED_BINARY_{PREVIOUS}"):
+    if prebuilt := os.environ.get("QUORATE_RELEASED_BINARY"):
         return Path(prebuilt)
     target = previous_source().with_name("target")
     say(f"building the binary of {PREVIOUS}")

@@ -57,13 +57,12 @@ def start_load(
     values: Document | None = None,
     apps: list[str] = APPLICATIONS,
     replicas: int = 2,
-    environment: dict[str, str] | None = None,
 ) -> "Load":
-    """Installs the chart, and connects the applications as the manual describes. All but the Java holder get `environment`."""
+    """Installs the chart, and connects the applications as the manual describes."""
     site.install(site.documented_values("Connect a service", "clients:") | (values or {}))
     site.become_operator()
     issue_certificate(site, site.manual.block("Other clients", "tls issue web"))
-    load = Load(site, with_variables(documented_connection(site), environment or {}), documented_zookeeper(site))
+    load = Load(site, documented_connection(site), documented_zookeeper(site))
     load.start(apps, replicas)
     return load
 

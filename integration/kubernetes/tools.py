@@ -15,7 +15,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).absolute()
 WORK = TARGET / "kubernetes"
 IS_BUILT_IN = not os.environ.get("QUORATE_KUBECONFIG")
 # The last release. Its installations must upgrade in place.
-PREVIOUS = "5c63c61c"
+PREVIOUS = (ROOT / "integration/released_api/commit.txt").read_text().strip()
 BUSY_LOOPS = int(os.environ.get("QUORATE_KUBE_BUSY_LOOPS") or 0)
 # Multiplies the timeouts of the tests, but not those of the product.
 SLOWDOWN = 4 if BUSY_LOOPS else 1

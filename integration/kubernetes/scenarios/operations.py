@@ -142,18 +142,15 @@ def upgrade(site: Installation) -> None:
     images.previous_server()
     site.check_out(images.previous_source())
     site.binary = images.previous_binary()
-    # The applications are built with the current SDK. Until the observers are upgraded, they use the crash delay of 0.8.0.
-    load = start_load(site, {"image": {"tag": PREVIOUS}}, environment={"QUORATE_CRASH_DELAY": "0s"})
-    # A new ensemble has a lower feature level if one of its members has started late.
-    site.operator("quorate upgrade finish")
+    # The applications are built with the current SDK.
+    load = start_load(site, {"image": {"tag": PREVIOUS}})
     authority = site.members.secret("quorate-authority")
     assert load.http_ttls() == {40}
 
     site.check_out(ROOT)
     site.provide_command(images.binary("quorate"))
     upgrade_to(load, images.VERSION)
-    restore_default_crash_delay(load)
-    assert finish_upgrade(load) == (8, 9)
+    assert finish_upgrade(load) == (9, 9)
 
     upgrade_to(load, next_tag)
     assert finish_upgrade(load) == (9, 9)
@@ -168,15 +165,6 @@ def upgrade_to(load: Load, tag: str) -> None:
         with replacing(site, "quorate"), replacing_observers(site):
             site.sh(site.manual.block("Upgrade and restart").partition("quorate upgrade finish")[0])
         site.sh("kubectl wait --for=condition=complete job --all --timeout=2m")
-
-
-def restore_default_crash_delay(load: Load) -> None:
-    """Stands in for the upgrade of the applications, which must follow that of the observers whose sockets they use."""
-    site = load.site
-    apps = [app for app in APPLICATIONS if app != "holder-java"]
-    with harmless(load, "a rollout with the default crash delay"), replacing(site, *apps):
-        site.shop.kubectl("set", "env", *(f"deployment/{app}" for app in apps), "QUORATE_CRASH_DELAY-")
-        wait_for_application(site)
 
 
 def finish_upgrade(load: Load) -> tuple[int, int]:

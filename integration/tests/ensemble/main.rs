@@ -34,6 +34,7 @@ mod successors;
 mod tls;
 mod tls_callers;
 mod tls_crowds;
+mod upgrade;
 mod wiped_disk;
 
 /// How many times a randomized scenario is repeated.

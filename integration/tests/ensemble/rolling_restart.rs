@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const LEAVE: &str = "--leave-within-ms 1000";
 
 /// Retries while the sidecar is down or has no quorum. Returns the time of the last attempt, and its response.
-async fn call(http: SocketAddr, route: &str, body: Option<Value>) -> Result<(Instant, Value)> {
+pub(crate) async fn call(http: SocketAddr, route: &str, body: Option<Value>) -> Result<(Instant, Value)> {
     loop {
         let sent = Instant::now();
         match admin::call(http, &format!("/api/v1/{route}"), None, body.as_ref()).await {

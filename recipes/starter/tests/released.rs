@@ -1,14 +1,10 @@
 //! A rolling update from a replica that uses the plain recipes to one that uses the starter, and its rollback.
-//!
-//! The plain replica runs in this process, unless `QUORATE_RELEASED_REPLICA` names a build of it against a release.
-//! That starts a child process, so it also needs `QUORATE_TEST_CLOCK=real`.
 
 mod plain;
 
 use std::{
     collections::BTreeSet,
     future::ready,
-    process::Stdio,
     time::{Duration, Instant},
 };
 
@@ -17,7 +13,6 @@ use axum::routing::post;
 use quorate::Client;
 use quorate_starter::{Boot, CancellationToken, Problem, Service, testing::TestService};
 use quorate_testkit::timeouts;
-use tokio::process::Command;
 
 async fn orders(boot: Boot) -> quorate_starter::Result<Service<Client>> {
     let client = boot.client().clone();
@@ -38,7 +33,7 @@ async fn starter_and_plain_replicas_share_locks_leader_and_job() -> Result<()> {
     let client = idle.client();
     let start_plain = || {
         let stop = CancellationToken::new();
-        (tokio::spawn(run_plain(ensemble.endpoint(1), idle.namespace().to_owned(), stop.clone())), stop)
+        (tokio::spawn(plain::run(ensemble.endpoint(1), idle.namespace().to_owned(), stop.clone())), stop)
     };
 
     let (old, stop_old) = start_plain();
@@ -84,19 +79,6 @@ async fn assert_shared(starter: &TestService, terms: usize) -> Result<()> {
     wait_for(client, "/runs", "", count(client, "/runs", "").await? + 4).await?;
     assert_eq!(count(client, "/terms", "").await?, terms);
     assert_eq!(pay(starter).await?, 409);
-    Ok(())
-}
-
-async fn run_plain(endpoint: String, namespace: String, stop: CancellationToken) -> Result<()> {
-    let Some(program) = std::env::var_os("QUORATE_RELEASED_REPLICA") else {
-        return plain::run(endpoint, namespace, stop).await;
-    };
-    let mut child =
-        Command::new(program).args([endpoint, namespace]).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
-    stop.cancelled().await;
-    // Waiting closes the standard input.
-    let status = child.wait().await?;
-    ensure!(status.success(), "the plain replica failed: {status}");
     Ok(())
 }
 

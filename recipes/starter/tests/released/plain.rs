@@ -1,5 +1,4 @@
-//! A replica that uses only the recipes of version 0.3.0. scripts/released also builds this file against that version,
-//! as a program that runs until its standard input is closed.
+//! A replica that uses the recipes without the starter.
 
 #![allow(deprecated, reason = "`run` is `try_run` for a task that has no result")]
 
@@ -8,19 +7,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::Result;
 use quorate::Client;
 use quorate_recipes::{CancellationToken, Election, Job, Leadership, Mutex, job::Run};
-
-#[cfg(not(test))]
-#[tokio::main]
-async fn main() -> Result<()> {
-    let stop = CancellationToken::new();
-    let guard = stop.clone().drop_guard();
-    std::thread::spawn(move || {
-        let _ = std::io::stdin().read_line(&mut String::new());
-        drop(guard);
-    });
-    let argument = |index| std::env::args().nth(index).expect("pass an endpoint and a namespace");
-    run(argument(1), argument(2), stop).await
-}
 
 /// Holds the lock of order 42 for as long as it takes part in the election and the job.
 pub(crate) async fn run(endpoint: String, namespace: String, stop: CancellationToken) -> Result<()> {
