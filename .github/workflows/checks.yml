@@ -24,8 +24,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The compatibility checks read released commits.
-          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
       - uses: Swatinem/rust-cache@v2

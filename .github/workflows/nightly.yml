@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Several groups build released commits.
+          # The upgrade tests build the previous release.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup

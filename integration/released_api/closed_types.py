@@ -2,34 +2,29 @@
 
 An enum, a variant with fields, and a struct whose fields are all public need `#[non_exhaustive]`, except for:
 
-- Items that the recording of the latest release has under any of their paths, because adding the attribute would break programs.
-- `#[doc(hidden)]` items, and the exceptions in the compatibility policy. They may change anyway.
+- Items that the previous release has under any of their paths, because adding the attribute would break programs.
+- `#[doc(hidden)]` items, which may change anyway.
 - Newtypes such as `struct Weight(pub u32)`, which name one value. The attribute would make their constructor private.
 
 A type is checked in the crate that defines it, so a re-export from an internal crate is not checked.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from main import EXEMPT
-from program import Check, exports, is_hidden
-from syntax import Json, variant
+from rustdoc import Json, exports, is_hidden, variant
 
 
-def new_closed_types(name: str, crate: Json, released: list[Check]) -> Iterator[str]:
-    """The paths of the items that lack the attribute."""
-    released_paths = {check.subject.split()[0] for check in released}
+def new_closed_types(name: str, crate: Json, released_items: Iterable[str]) -> Iterator[str]:
+    """The paths of the items that lack the attribute. `released_items` are the lines of the release's public-items.txt."""
+    released_paths = {path for path, *notes in map(str.split, released_items) if "hidden" not in notes}
     for id, paths in documented_paths(name, crate).items():
-        item = crate["index"][str(id)]
-        path = min(paths, key=len)
-        parts = "variants" if "enum" in item["inner"] else "fields"
-        if is_closed(item) and released_paths.isdisjoint(paths) and not EXEMPT.fullmatch(f"{path} has no other {parts}"):
-            yield path
+        if is_closed(crate["index"][str(id)]) and released_paths.isdisjoint(paths):
+            yield min(paths, key=len)
 
 
 def documented_paths(name: str, crate: Json) -> dict[int, list[str]]:
-    """The paths of the crate's items and variants. An alias counts as a path, so that a released type can be renamed."""
+    """The paths of the crate's items and variants. An alias counts as a path."""
     index = crate["index"]
     paths = defaultdict(list)
     for path, id in exports(crate, index[str(crate["root"])], name, skip_hidden=True):

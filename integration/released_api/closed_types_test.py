@@ -7,8 +7,8 @@ import tempfile
 from pathlib import Path
 
 from closed_types import new_closed_types
-from program import Program, exports
-from syntax import Json
+from public_items import lines_of
+from rustdoc import Json
 
 RELEASED = """
 pub struct Stat { pub version: i32 }
@@ -61,21 +61,18 @@ pub use std::cmp::Ordering;
 REJECTED = {"Error::Named", "Error::Tuple", "Promoted", "Mode", "Options", "Pair", "Exported", "Globbed"}
 
 
-def rustdoc(source: str, *flags: str) -> Json:
+def rustdoc(source: str) -> Json:
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "sample.rs").write_text(source)
         command = ["rustdoc", f"{directory}/sample.rs", "-o", directory, "--edition=2024", "-Zunstable-options", "--output-format=json"]
-        subprocess.run([*command, *flags], env=os.environ | {"RUSTC_BOOTSTRAP": "1"}, check=True)
+        subprocess.run([*command, "--document-hidden-items"], env=os.environ | {"RUSTC_BOOTSTRAP": "1"}, check=True)
         return json.loads(Path(directory, "sample.json").read_text())
 
 
 def main() -> None:
-    release = rustdoc(RELEASED)
-    exported = list(exports(release, release["index"][str(release["root"])], "sample"))
-    checks = Program(release, exported, {id: path for path, id in exported if str(id) in release["paths"]}).checks
+    released_items = lines_of("sample", rustdoc(RELEASED))
 
-    current = rustdoc(CURRENT, "--document-hidden-items")
-    found = {path.removeprefix("sample::") for path in new_closed_types("sample", current, checks)}
+    found = {path.removeprefix("sample::") for path in new_closed_types("sample", rustdoc(CURRENT), released_items)}
 
     assert found == REJECTED, f"not detected: {REJECTED - found}; wrongly rejected: {found - REJECTED}"
     print(f"== {len(found)} closed types detected in the sample")

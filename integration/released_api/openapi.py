@@ -1,33 +1,15 @@
-"""Checks that clients generated from each released OpenAPI document work with a server that follows the current one.
+"""Checks that clients generated from the previous release's OpenAPI document work with a server that follows the current one.
 
-The server must accept every request that a released document allows, and send only responses that it allows. An enum that a
-release declared as closed stays closed for that release's clients, even if the current document declares it as open.
+The server must accept every request that the released document allows, and send only responses that it allows. An enum that the
+release declared as closed stays closed for its clients, even if the current document declares it as open.
 """
 
+import copy
 import json
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
-CURRENT = ROOT / "sidecar/gateway/src/openapi/openapi.json"
-RELEASED = ROOT / "integration/released"
-
-# Breaks that have been released, by the version whose clients they affect. The upgrade page describes them.
-KNOWN_BREAKS = {
-    ("0.4.0", "GET /api/v1/jobs 200.jobs[].runs[].outcome: can now be 'stopped'"),
-    ("0.4.0", "GET /api/v1/overview 200.unchecked[].area: can now be 'tasks'"),
-    ("0.3.0", "GET /api/v1/jobs 200.jobs[].runs[].outcome: can now be 'stopped'"),
-    ("0.3.0", "GET /api/v1/jobs 200.jobs[].state: can now be 'paused'"),
-    ("0.3.0", "GET /api/v1/jobs 200.jobs[].problem.area: can now be 'tasks'"),
-    ("0.3.0", "GET /api/v1/locks 200.locks[].problem.area: can now be 'tasks'"),
-    ("0.3.0", "GET /api/v1/overview 200.problems[].area: can now be 'tasks'"),
-    ("0.3.0", "GET /api/v1/overview 200.unchecked[].area: can now be 'tasks'"),
-    # Only the declaration has changed: the field is still true or absent.
-    ("0.3.0", "POST /api/v1/locks/acquire 200.leaving: does not list its values anymore"),
-    ("0.3.0", "POST /api/v1/locks/renew 200.leaving: does not list its values anymore"),
-}
+from baseline import OPENAPI, ROOT, check_breaks, released_files
 
 LOWER_LIMITS = ("minimum", "minLength", "minItems")
 UPPER_LIMITS = ("maximum", "maxLength", "maxItems")
@@ -155,9 +137,7 @@ def children(place: str, old: Json, new: Json) -> Iterator[tuple[str, Json, Json
 
 
 def types(schema: Json) -> set[str]:
-    # Version 0.3.0 has enums without a type.
-    inferred = [{str: "string", type(None): "null"}.get(type(value), "anything") for value in schema.get("enum", [])]
-    names = schema.get("type", inferred or "anything")
+    names = schema.get("type", "anything")
     return {names} if isinstance(names, str) else set(names)
 
 
@@ -174,6 +154,8 @@ def listed(items: set[Any]) -> str:
 
 def check_planted_changes(document: Json) -> None:
     """Tests the comparison. Each change sets one keyword of a component."""
+    document = copy.deepcopy(document)
+    document["components"]["schemas"]["Job"]["properties"]["state"] = {"type": "string", "enum": ["idle", "running"]}
     changes: list[tuple[str, Any, bool]] = [
         ("Job/properties/state/enum", ["idle", "denied"], True),
         ("Job/properties/state", {"type": "string", "x-extensible-enum": ["idle", "denied"]}, True),
@@ -194,7 +176,7 @@ def check_planted_changes(document: Json) -> None:
         ("StatusChange/properties/status/enum", ["UP", "OUT_OF_SERVICE", "DOWN"], False),
     ]
     for place, value, is_break in changes:
-        changed = json.loads(json.dumps(document))
+        changed = copy.deepcopy(document)
         schema = changed["components"]["schemas"]
         *parents, keyword = place.split("/")
         for name in parents:
@@ -205,17 +187,10 @@ def check_planted_changes(document: Json) -> None:
 
 
 def main() -> None:
-    check_planted_changes(json.loads((RELEASED / "655f3466.openapi.json").read_text()))
-    current = json.loads(CURRENT.read_text())
-    documents = [json.loads(path.read_text()) for path in RELEASED.glob("*.openapi.json")]
-    found = {(document["info"]["version"], change) for document in documents for change in breaks(document, current)}
-    for version, change in sorted(found - KNOWN_BREAKS):
-        print(f"breaks clients of {version}: {change}")
-    for version, change in sorted(KNOWN_BREAKS - found):
-        print(f"a known break of {version} was not found: {change}")
-    if found != KNOWN_BREAKS:
-        sys.exit("the OpenAPI document is incompatible with a release; add a new field or route instead of changing one")
-    print(f"the OpenAPI document is compatible with {len(documents)} releases")
+    released = json.loads(released_files()[OPENAPI])
+    check_planted_changes(released)
+    check_breaks("openapi", set(breaks(released, json.loads((ROOT / OPENAPI).read_text()))))
+    print(f"== the {len(released['paths'])} routes of the previous release are compatible")
 
 
 if __name__ == "__main__":

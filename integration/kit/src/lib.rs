@@ -10,6 +10,7 @@ pub mod otlp;
 pub mod peers;
 pub mod process;
 pub mod proxy;
+pub mod released;
 #[cfg(feature = "runner")]
 pub mod runner;
 pub mod silent;

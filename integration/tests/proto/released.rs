@@ -1,25 +1,14 @@
-//! Checks that no message, field, enum value or method of a released version has changed.
+//! Checks that no message, field, enum value or method of the previous release has changed.
 //!
-//! `released/COMMIT.txt` has a line for each item that the version added. To record another version, set
-//! `QUORATE_RECORD_PROTO` to the directory of its `.proto` files. The test then prints the new lines.
+//! `integration/released_api/protocols.txt` has a line for each item.
 
-use std::{collections::BTreeSet, env, path::Path};
+use std::{collections::BTreeSet, path::Path};
 
 use prost::Message;
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, FileDescriptorSet, ServiceDescriptorProto, field_descriptor_proto::Label,
 };
 
-const RELEASED: &str = concat!(
-    include_str!("released/80cc9e1.txt"),
-    include_str!("released/01deaf8.txt"),
-    include_str!("released/ec4c2d4.txt"),
-    include_str!("released/6f03a1b.txt"),
-    include_str!("released/655f3466.txt"),
-    include_str!("released/c7323e47.txt"),
-    include_str!("released/e825d3b3.txt"),
-    include_str!("released/5c63c61c.txt"),
-);
 const FILES: [&str; 6] = [
     "quorate/v1/tree.proto",
     "quorate/v1/session.proto",
@@ -30,16 +19,10 @@ const FILES: [&str; 6] = [
 ];
 
 #[test]
-fn released_protocol_definitions_are_unchanged() {
-    if let Some(folder) = env::var_os("QUORATE_RECORD_PROTO") {
-        let is_new = |line: &&String| !RELEASED.lines().any(|released| released == *line);
-        return definitions(Path::new(&folder)).iter().filter(is_new).for_each(|line| println!("{line}"));
-    }
+fn released_protocol_definitions_are_unchanged() -> anyhow::Result<()> {
     let definitions = definitions(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto"));
 
-    let changed: Vec<&str> = RELEASED.lines().filter(|line| !definitions.contains(*line)).collect();
-
-    assert!(changed.is_empty(), "released definitions were changed or removed:\n{}", changed.join("\n"));
+    quorate_testkit::released::check("protocols", &definitions)
 }
 
 fn definitions(folder: &Path) -> BTreeSet<String> {

@@ -1,55 +1,29 @@
-//! Checks that the interfaces of released versions, which scripts and dashboards rely on, still exist: commands, flags,
+//! Checks that the interfaces of the previous release, which scripts and dashboards rely on, still exist: commands, flags,
 //! environment variables, defaults, JSON fields, metrics, four-letter words and exit codes.
 //!
-//! `integration/released/COMMIT.txt` has a line for each item that the version added. To record another version, run
-//! this test with its binary, then remove the lines that earlier files contain:
-//!
-//! ```text
-//! QUORATE_BINARY=.../quorate QUORATE_RECORD=integration/released/COMMIT.txt cargo test -p quorate-cli --test cli -- --ignored released
-//! ```
+//! `integration/released_api/cli.txt` has a line for each item.
 
 use std::{
     collections::BTreeSet,
-    env, fs,
     io::{Read, Write},
     net::TcpStream,
-    path::Path,
 };
 
 use serde_json::Value;
 
 use crate::{
     members::Members,
-    process::{Finished, Process, http_get, quorate, run, start},
+    process::{Finished, Process, free_port, http_get, quorate, run, start},
 };
-
-const RELEASED: &str = concat!(
-    include_str!("../../../../integration/released/80cc9e1.txt"),
-    include_str!("../../../../integration/released/01deaf8.txt"),
-    include_str!("../../../../integration/released/ec4c2d4.txt"),
-    include_str!("../../../../integration/released/6f03a1b.txt"),
-    include_str!("../../../../integration/released/655f3466.txt"),
-    include_str!("../../../../integration/released/c7323e47.txt"),
-    include_str!("../../../../integration/released/e825d3b3.txt"),
-    include_str!("../../../../integration/released/5c63c61c.txt"),
-);
 
 #[test]
 #[ignore = "second tier: long"]
-fn interfaces_of_released_versions_still_exist() {
+fn interfaces_of_the_previous_release_still_exist() -> anyhow::Result<()> {
     let mut offered = BTreeSet::new();
     commands(&mut offered);
     members(&mut offered);
-    if let Some(file) = env::var_os("QUORATE_RECORD") {
-        let lines: String = offered.iter().map(|line| format!("{line}\n")).collect();
-        return fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file), lines).unwrap();
-    }
 
-    // The upgrade notes describe this change of a default.
-    let released = RELEASED.replace("--election-timeout-ms is 600 by", "--election-timeout-ms is 1200 by");
-    let missing: Vec<&str> = released.lines().filter(|line| !offered.contains(*line)).collect();
-
-    assert!(missing.is_empty(), "no longer offered:\n{}", missing.join("\n"));
+    quorate_testkit::released::check("cli", &offered)
 }
 
 /// Collects all commands and flags from `--help`.
@@ -230,7 +204,7 @@ fn watched(members: &Members, offered: &mut BTreeSet<String>) {
 
 fn exit_codes(members: &Members, offered: &mut BTreeSet<String>) {
     let endpoint = members.endpoint(1);
-    let nobody = "http://127.0.0.1:1";
+    let nobody = &format!("http://127.0.0.1:{}", free_port());
     let cases: [(&str, &[&str]); 7] = [
         ("a node that is missing", &["get", "/missing", "--endpoint", &endpoint]),
         ("a node that is there", &["create", "/zookeeper", "--endpoint", &endpoint]),
