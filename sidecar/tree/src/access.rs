@@ -11,8 +11,8 @@ use std::{
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Acl, Create, CreateMode, HISTORY_LEVEL, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid,
-    history_path::HistoryPath, not_a_write, path::parent_of,
+    Acl, Create, CreateMode, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid, history_path::HistoryPath,
+    levels::HISTORY_LEVEL, not_a_write, path::parent_of,
 };
 
 /// The replicated access policy and tokens of an ensemble. This is a stored format, so fields can only be added.

@@ -7,7 +7,10 @@ use std::net::IpAddr;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use sha1_smol::Sha1;
 
-use crate::{Limits, Refusal};
+use crate::{
+    Limits, Refusal,
+    levels::{ACCESS_LEVEL, CERTIFICATE_LEVEL},
+};
 
 /// One entry of an ACL, which grants permissions to an identity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -233,8 +236,8 @@ fn is_valid(identity: &Identity, level: u32) -> bool {
         // Require two parts. Like Java's `split`, ignore trailing empty parts.
         "digest" => identity.id.trim_end_matches(':').split(':').count() == 2,
         IP => Network::parse(&identity.id).is_some(),
-        "x509" | "spiffe" => level >= 1 && !identity.id.is_empty(),
-        "token" | "jwt" => level >= 2 && !identity.id.is_empty(),
+        "x509" | "spiffe" => level >= CERTIFICATE_LEVEL && !identity.id.is_empty(),
+        "token" | "jwt" => level >= ACCESS_LEVEL && !identity.id.is_empty(),
         _ => false,
     }
 }

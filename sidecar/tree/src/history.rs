@@ -8,8 +8,9 @@
 //! settings or applications.
 
 use crate::{
-    Create, HISTORY_LEVEL, Identity, Refusal, Tree, caller_name,
+    Create, Identity, Refusal, Tree, caller_name,
     history_path::{HistoryPath, SUFFIX},
+    levels::HISTORY_LEVEL,
     path::parent_of,
     state::node::NodeId,
 };

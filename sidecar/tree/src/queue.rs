@@ -3,13 +3,11 @@
 use crate::{
     Create, CreateMode, Join, Refusal, Reply, Tree,
     access::to_create,
+    levels::QUEUE_LEVEL,
     path::{name_of, parent_of},
     state::node::NodeId,
     work::Work,
 };
-
-/// The feature level of [`Op::Join`](crate::Op::Join) and [`Op::Leave`](crate::Op::Leave).
-pub const QUEUE_LEVEL: u32 = 7;
 
 /// The most ancestors that one [`Join`] creates, so that its work is proportional to its size.
 pub const JOIN_ANCESTORS_MAX: usize = 8;

@@ -9,11 +9,10 @@
 //!
 //! # Implicit parents
 //!
-//! Missing parents are containers, so that locks with a key per order or user leave nothing behind. A new node type
-//! would need a feature level, and would protect neither an ensemble below that level, nor released clients, nor
-//! existing containers. A rule for the leader covers all three, and permits a rollback.
+//! Missing parents are containers, so that locks with a key per order or user leave nothing behind. A rule for the
+//! leader, unlike a new node type, also covers the containers that are already stored.
 //!
-//! Older clients and stored data do not distinguish explicit containers from implicit parents. A container therefore
+//! Stored data does not always distinguish explicit containers from implicit parents. A container therefore
 //! counts as implicit unless it came from a ZooKeeper client, was created with data, or had `explicit_container` set. A
 //! node that stays too long can be deleted manually, but deleted data cannot be recovered.
 //!

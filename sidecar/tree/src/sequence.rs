@@ -9,12 +9,11 @@
 
 use std::fmt::Write as _;
 
-use crate::{Create, CreateMode, Refusal, Tree, path::name_of, state::node::NodeId};
+use crate::{Create, CreateMode, Refusal, Tree, levels::WRAP_LEVEL, path::name_of, state::node::NodeId};
 
 /// The number of a contender equals its parent's count of children, modulo this.
 #[doc(hidden)]
 pub const QUEUE_CYCLE: u64 = 1 << 30;
-const WRAP_LEVEL: u32 = 8;
 const TEN_DIGITS_MAX: u64 = 9_999_999_999;
 /// Users' own names can end in these too. In a recipe's name, they follow Curator's `_c_UUID-`.
 const WORD_LABELS: [&str; 3] = ["lock-", "latch-", "lease-"];

@@ -14,8 +14,10 @@
 use std::fmt;
 
 use crate::{
-    Access, Author, Change, Command, DesiredMembership, Limits, OBSERVER_LEVEL, Op, Outcome, Refusal, Reply,
-    SessionEnd, SessionId, Zxid, not_a_write,
+    Access, Author, Change, Command, DesiredMembership, Limits, Op, Outcome, Refusal, Reply, SessionEnd, SessionId,
+    Zxid,
+    levels::{ACCESS_LEVEL, MEMBERSHIP_LEVEL, OBSERVER_LEVEL},
+    not_a_write,
     reaping::Reaping,
     state::{
         digest::{Digest, access_item},
@@ -27,9 +29,6 @@ use crate::{
     },
     work::Work,
 };
-
-/// The feature level from which session passwords are stored as hashes.
-const HASHES_PASSWORDS: u32 = 2;
 
 /// The replicated state of an ensemble.
 pub struct Tree {
@@ -177,7 +176,7 @@ impl Tree {
                 Ok(Reply::Done)
             }
             Op::RaiseLevel { level } => {
-                if self.level() < HASHES_PASSWORDS && *level >= HASHES_PASSWORDS {
+                if self.level() < ACCESS_LEVEL && *level >= ACCESS_LEVEL {
                     self.sessions.hash_passwords(&mut self.digest);
                 }
                 self.members.raise_level(*level, &mut self.digest);
@@ -185,7 +184,7 @@ impl Tree {
                 Ok(Reply::Done)
             }
             Op::ChangeMembers { members, replaces } => {
-                if self.level() < 3 || !DesiredMembership::is_possible(members) {
+                if self.level() < MEMBERSHIP_LEVEL || !DesiredMembership::is_possible(members) {
                     return Err(Refusal::BadArguments.into());
                 }
                 if *replaces != self.roster().map_or(Zxid(0), |desired| desired.zxid) {
@@ -203,7 +202,7 @@ impl Tree {
                 Ok(Reply::Done)
             }
             Op::SetAccess { rules, replaces } => {
-                if self.level() < 2 {
+                if self.level() < ACCESS_LEVEL {
                     return Err(Refusal::BadArguments.into());
                 }
                 if *replaces != self.access.zxid() {
@@ -282,7 +281,7 @@ impl Tree {
 
     /// Converts a command's password to its stored form, or returns `None` if its length is invalid.
     fn kept_password(&self, given: &[u8]) -> Option<[u8; 16]> {
-        let hashes = self.level() >= HASHES_PASSWORDS;
+        let hashes = self.level() >= ACCESS_LEVEL;
         match given.len() {
             16 if hashes => Some(password_hash(given)),
             16 => given.try_into().ok(),

@@ -2,9 +2,10 @@
 //! error precedence. The operations of a multi are applied in sequence, and rolled back if one fails.
 
 use crate::{
-    AccessMode, Acl, CONDITIONAL_LEVEL, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal,
-    Reply, SessionEnd, SessionId, SetAcl, SetData, Tree, Zxid,
+    AccessMode, Acl, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal, Reply, SessionEnd,
+    SessionId, SetAcl, SetData, Tree, Zxid,
     acl::{self, Permissions},
+    levels::{CONDITIONAL_LEVEL, OWN_DELETION_LEVEL},
     not_a_write,
     path::{self, name_of, parent_of},
     reaping::{is_lock_note, relies_on_parent},
@@ -220,7 +221,8 @@ impl Tree {
     /// Whether this deletes an ephemeral node of the session, as closing the session would. That needs no permission, so
     /// that a client that has lost its permission does not keep others waiting for its locks.
     fn releases_own_node(&self, delete: &Delete, session: SessionId) -> bool {
-        self.level() >= 5 && self.nodes.find(&delete.path).is_some_and(|id| self.nodes.get(id).life.owner() == session)
+        self.level() >= OWN_DELETION_LEVEL
+            && self.nodes.find(&delete.path).is_some_and(|id| self.nodes.get(id).life.owner() == session)
     }
 
     fn releases_own_nodes(&self, op: &Op, session: SessionId) -> bool {
@@ -442,7 +444,7 @@ fn kind_of(create: &Create, author: SessionId) -> Result<(Kind, bool), Refusal> 
         CreateMode::PersistentSequential => (Kind::Persistent, true),
         CreateMode::Ephemeral => (Kind::Ephemeral(author), false),
         CreateMode::EphemeralSequential => (Kind::Ephemeral(author), true),
-        // Released clients do not mark their explicit containers, but they never give an implicit parent data.
+        // A stored command may not mark an explicit container, but an implicit parent never has data.
         CreateMode::Parent if create.data.as_ref().is_none_or(bytes::Bytes::is_empty) => {
             (Kind::Container(Retention::Implicit), false)
         }

@@ -82,7 +82,7 @@ pub(crate) fn node_item(path: PathHash, node: &Node, acl_hash: u64) -> ItemHash 
         node.data.hash(),
         acl_hash,
     ]);
-    // Below feature level 8, the digest must match that of earlier versions.
+    // A number that has never wrapped adds nothing, so that the digests in stored snapshots still match.
     let hash = if node.queue_base() == 0 { hash } else { hash_words([hash, node.queue_base()]) };
     ItemHash { hash, node_bytes: path.bytes + node.data.as_slice().len() as u64 }
 }

@@ -8,8 +8,7 @@ use crate::{
 /// The newest format that this version can read.
 pub(crate) const FORMAT: u32 = 2;
 
-/// The format to write at a feature level. Level 0 keeps format 1, so that older versions can read snapshots until an
-/// operator raises the level.
+/// The format to write at a feature level. Format 1 has no level.
 pub(crate) fn format(level: u32) -> u32 {
     if level == 0 { 1 } else { 2 }
 }
@@ -221,7 +220,7 @@ pub(crate) struct NodeItem {
     /// Whether the data is null rather than empty.
     #[prost(bool, tag = "15")]
     pub(crate) null_data: bool,
-    /// [`EXPLICIT_CONTAINER`], [`KEPT_PARENT`] or 0. Versions before 0.4.0 neither read nor write it.
+    /// [`EXPLICIT_CONTAINER`], [`KEPT_PARENT`] or 0. It is absent in snapshots from before 0.4.0.
     #[prost(uint32, tag = "16")]
     pub(crate) retention: u32,
     /// The part of `created` by which the numbers of contenders have wrapped. It is 0 below feature level 8.
