@@ -599,9 +599,6 @@ pub struct AppendRequest {
     /// Only in a heartbeat. Earlier versions do not set it.
     #[prost(message, optional, tag = "5")]
     pub leader: ::core::option::Option<LeaderState>,
-    /// Only version 0.5.0 sets and reads this, in a heartbeat: an index up to which the leader's log is committed.
-    #[prost(uint64, tag = "6")]
-    pub committed_index: u64,
 }
 /// The state of the leader, for members that have no requests to forward to it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -632,10 +629,6 @@ pub struct AppendReply {
     /// Only for a heartbeat: this member has been unable to forward to the leader, or to get its entries, for some time.
     #[prost(bool, tag = "5")]
     pub cannot_forward: bool,
-    /// Only version 0.5.0 sets and reads this: the highest index that it has acknowledged without storing it, which it does
-    /// only for a leader that sets `committed_index`.
-    #[prost(uint64, tag = "6")]
-    pub unstored_index: u64,
     /// Only for a heartbeat: the replication connection is hung, and the leader should open a new one. This and the
     /// following field were added in version 0.8.0.
     #[prost(bool, tag = "7")]

@@ -344,8 +344,6 @@ pub(crate) fn append_to_proto(request: AppendEntriesRequest<Types>) -> peer::App
         leader_commit: request.leader_commit.as_ref().map(codec::log_id_to_proto),
         entries: request.entries.iter().map(codec::entry_to_proto).collect(),
         leader: None,
-        // With this index, a follower that runs 0.5.0 would acknowledge entries that it has not stored.
-        committed_index: 0,
     }
 }
 
