@@ -78,7 +78,7 @@ pub struct Status {
     /// The ensemble that the data directory belongs to, or 0 while it is empty. In JSON it is hexadecimal text.
     #[serde(serialize_with = "hex")]
     pub ensemble_id: u64,
-    /// The estimated memory of the tree. `None` if the server runs a version before 0.4.0.
+    /// The estimated memory of the tree.
     pub tree_bytes: Option<u64>,
     /// The size of the tree that fits on all members and on this server, if any of them has a memory limit.
     pub tree_budget_bytes: Option<u64>,

@@ -256,10 +256,8 @@ async fn client_without_grants_can_only_get_status_and_list_readable_ephemerals(
 
 #[quorate_testkit::test]
 async fn policy_in_trial_mode_denies_nothing_until_it_is_turned_on() {
-    let ensemble = TestEnsemble::builder().members(1).feature_level(0).start().await.unwrap();
+    let ensemble = TestEnsemble::builder().members(1).start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();
-    assert!(matches!(admin.issue_token("web").await, Err(Error::Refused { .. })), "tokens need a finished upgrade");
-    admin.finish_upgrade().await.unwrap();
     let token = admin.issue_token("web").await.unwrap();
     let trial = "mode = \"trial\"\n[web]\nwho = [\"token:web\"]\nwrite = [\"/services/web\"]\n\
                  [operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n";

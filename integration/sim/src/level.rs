@@ -1,8 +1,6 @@
-//! The feature level of a run. Locks use transactions below level 7, and the commands to join and leave from then on.
+//! The feature level of a run, which is that of the previous release or the highest.
 
-use quorate_tree::{LEVEL_MAX, QUEUE_LEVEL};
-
-use crate::scenario::Scenario;
+use quorate_tree::{LEVEL_MAX, LEVEL_MIN};
 
 /// When the ensemble reaches the highest feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +20,10 @@ impl Upgrade {
         }
     }
 
-    pub(crate) fn initial_level(self, scenario: Scenario) -> u32 {
+    pub(crate) fn initial_level(self) -> u32 {
         match self {
             Self::AtBootstrap => LEVEL_MAX,
-            // This scenario needs tokens, and releases that no permission can deny.
-            _ if scenario == Scenario::Operations => QUEUE_LEVEL - 1,
-            _ => 0,
+            Self::DuringFaults | Self::Never => LEVEL_MIN,
         }
     }
 }

@@ -146,7 +146,7 @@ fn simulate(case: &Case, log: &str) -> Result<()> {
     std::fs::create_dir("removed")?;
     tracing_subscriber::fmt().with_env_filter(log).with_timer(Stamp).with_ansi(false).init();
     if case.seed.is_multiple_of(3) {
-        // Half of the connections then wait for locks as they do with servers before 0.4.0.
+        // Half of the connections then wait for locks from a listing, as they do in a very long queue.
         fail::cfg("list-for-some-contenders", "return").map_err(anyhow::Error::msg)?;
     }
     if let Some(bug) = &case.inject {

@@ -104,7 +104,7 @@ impl Members {
             has_sockets: matches!(plan.scenario, Scenario::Crash | Scenario::Slow | Scenario::Links),
             dialed,
             memory_limit: plan.has_little_memory().then_some(MemoryBudget::LIMIT_MIN),
-            initial_level: plan.upgrade.initial_level(plan.scenario),
+            initial_level: plan.upgrade.initial_level(),
             rest: plan.rest,
         }
     }

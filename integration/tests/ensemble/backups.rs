@@ -185,7 +185,7 @@ fn data_directory_of_0_1_can_be_recovered() {
         let status = Admin::new([cluster.endpoint(1)])?.status().await?;
         // The registration of `payments` has a retained copy.
         ensure!(Some(status.znodes - 1) == left["nodes"].as_u64() && status.sessions == 0, "{status:?} of {left}");
-        ensure!(status.level == 0, "recovery changed the feature level");
+        ensure!(status.level == quorate_tree::LEVEL_MIN, "the recovered data is served at level {}", status.level);
         Ok(())
     });
 }

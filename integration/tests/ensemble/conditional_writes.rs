@@ -11,7 +11,6 @@ use quorate_proto::v1::{
     ClientFrame, CloseRequest, Condition, ConditionalWrite, CreateMode, DeleteRequest, Request, goodbye::Reason,
     request::Op, server_item::Item,
 };
-use quorate_tree::CONDITIONAL_LEVEL;
 use tokio::time::timeout;
 
 const SESSION_MS: u32 = 10_000;
@@ -37,14 +36,6 @@ pub(crate) async fn is_protocol_violation(endpoint: &str, request: Request) -> R
     let is_violation = matches!(&item, Some(Item::Goodbye(goodbye)) if goodbye.reason() == Reason::Protocol);
     ensure!(is_violation, "{request:?}: {item:?}");
     Ok(())
-}
-
-#[test]
-fn condition_below_its_feature_level_closes_the_stream() {
-    in_process_with(
-        |builder| builder.members(1).feature_level(CONDITIONAL_LEVEL - 1),
-        async |local| is_protocol_violation(&local.endpoint(1), conditional(delete("/a"), &[1])).await,
-    );
 }
 
 #[test]

@@ -14,7 +14,7 @@ use quorate_integration::{
 use quorate_proto::v1::{
     CreateMode, TransactionOp, TransactionRequest, goodbye::Reason, request::Op, server_item::Item, transaction_op,
 };
-use quorate_tree::{LEVEL_MAX, QUEUE_LEVEL};
+use quorate_tree::LEVEL_MAX;
 use tokio::time::timeout;
 
 /// No session expires during a test, and the wait for old leases lasts a minute.
@@ -41,17 +41,6 @@ fn new_ensemble_starts_at_the_highest_feature_level() {
         ensure!(Admin::new(cluster.endpoints())?.status().await?.level == LEVEL_MAX);
         Ok(())
     });
-}
-
-#[test]
-fn join_or_leave_below_its_feature_level_closes_the_stream_and_writes_nothing() {
-    in_process_with(
-        |builder| builder.members(1).tick(TICK).feature_level(QUEUE_LEVEL - 1),
-        async |local| {
-            is_protocol_violation(local, join("/lock")).await?;
-            is_protocol_violation(local, leave("/lock")).await
-        },
-    );
 }
 
 #[test]

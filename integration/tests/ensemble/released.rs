@@ -52,7 +52,12 @@ const V0_7: Sample =
     Sample { commit: "e825d3b3", backup: "snapshots/0000000000000002-00000000000001d3.snap", backup_zxid: 467 };
 const V0_8: Sample =
     Sample { commit: "5c63c61c", backup: "snapshots/0000000000000003-00000000000001d5.snap", backup_zxid: 466 };
-const SAMPLES: [Sample; 7] = [V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8];
+const V0_9: Sample =
+    Sample { commit: "6c51dcef", backup: "snapshots/0000000000000003-00000000000001d6.snap", backup_zxid: 468 };
+const SAMPLES: [Sample; 8] = [V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9];
+
+/// The start of the warning that precedes a raise of the feature level of stored data.
+const RAISING: &str = "raising the feature level of the stored data; this cannot be undone";
 
 /// The sample of a version after 0.1.0.
 #[derive(Clone, Copy)]
@@ -134,6 +139,13 @@ async fn restore(cluster: &mut Cluster, commit: &str) -> Result<()> {
 
 /// Starts the observer and the voters of a sample with this binary.
 async fn start_sample(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -> Result<()> {
+    start_observer(cluster, sample, binary).await?;
+    VOTERS.into_iter().try_for_each(|id| start_in_sample(cluster, id, binary))?;
+    cluster.all_ready().await
+}
+
+/// Restores a sample, and starts only its observer.
+async fn start_observer(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -> Result<()> {
     restore(cluster, sample.commit).await?;
     // The observer has stored these feed addresses.
     let list = cluster.list(&VOTERS);
@@ -152,9 +164,7 @@ async fn start_sample(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -> 
         anyhow::Ok(())
     });
     loaded.await?;
-
-    VOTERS.into_iter().try_for_each(|id| start_in_sample(cluster, id, binary))?;
-    cluster.all_ready().await
+    Ok(())
 }
 
 /// Starts one machine of a sample with this binary.
@@ -218,6 +228,8 @@ fn stored_nodes(commits: &[&str]) -> Result<BTreeMap<String, Node>> {
 
 async fn has_every_node(cluster: &Cluster, expected: &BTreeMap<String, Node>) -> Result<()> {
     for id in cluster.running() {
+        let level = Admin::new([cluster.endpoint(id)])?.status().await?.level;
+        ensure!(level == quorate_tree::LEVEL_MIN, "member {id} serves clients at feature level {level}");
         let client = Client::builder([cluster.endpoint(id)]).auth("digest", "u:p").connect().await?;
         let mut found = nodes(&client).await?;
         for (path, node) in expected {
@@ -281,12 +293,62 @@ fn data_of_0_1_opens_completely() {
     });
 }
 
+/// How often the members have logged that they raise the feature level.
+fn raises(cluster: &Cluster) -> usize {
+    cluster.ids().into_iter().map(|id| cluster.log(id).matches(RAISING).count()).sum()
+}
+
+/// The raise from level 0 also rewrites the session passwords.
+#[test]
+fn data_opens_whole_after_a_crash_while_its_level_is_raised() {
+    on_sample_ports(options(), async |cluster| {
+        // The proposal is written, replicated and applied within milliseconds of the warning.
+        for delay_ms in [0, 2, 10] {
+            restore(cluster, V0_1).await?;
+            let before = raises(cluster);
+            cluster.start_all().await?;
+            let raising = async {
+                while raises(cluster) == before {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::time::timeout(SOON, raising).await.context("no member raises the feature level")?;
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+
+            cluster.kill_all().await?;
+            cluster.start_all().await?;
+            cluster.all_ready().await?;
+
+            session_resumes(cluster).await?;
+            has_every_node(cluster, &stored_nodes(&[V0_1])?).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn observer_serves_no_data_below_the_lowest_feature_level() {
+    for (sample, expected) in [(V0_8, 503), (V0_9, 200)] {
+        on_sample_ports(Options { http: true, ..sample_options(4) }, async |cluster| {
+            start_observer(cluster, sample, process::binary()?.as_os_str()).await?;
+
+            let (status, body) =
+                quorate_integration::admin::get(cluster.http_address(OBSERVER), "/api/v1/services/kept").await?;
+
+            ensure!(status == expected, "the observer of {} responds with {status}: {body}", sample.commit);
+            ensure!(status == 200 || body.contains("the feature level is below 9"), "{body}");
+            Ok(())
+        });
+    }
+}
+
 #[test]
 fn voters_and_observer_open_their_data_whole() {
     for sample in SAMPLES {
         on_sample_ports(sample_options(4), async |cluster| {
             start_sample(cluster, sample, process::binary()?.as_os_str()).await?;
 
+            ensure!((raises(cluster) == 0) == (sample.commit == V0_9.commit), "only older data must be raised");
             // This comes first, because on a slow machine the session expires during the other checks.
             session_resumes(cluster).await?;
             has_every_node(cluster, &stored_nodes(&[V0_1, sample.commit])?).await?;
@@ -309,7 +371,7 @@ fn cache_files_and_stored_registrations_open_whole() {
 
 #[test]
 fn stored_sessions_and_the_data_of_recipes_open_whole() {
-    for (sample, job_runs) in [(V0_4, 3), (V0_6, 2)] {
+    for (sample, job_runs) in [(V0_4, 3), (V0_6, 2), (V0_9, 2)] {
         sessions_and_recipes_open(sample, job_runs);
     }
 }

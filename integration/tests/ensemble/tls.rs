@@ -153,11 +153,9 @@ fn client_certificate_determines_the_permitted_operations() {
     });
 }
 
-/// `x509` ACLs are accepted only after the upgrade is finished, because older versions do not support them.
 #[test]
 fn x509_acl_restricts_a_node_to_the_certificate_holder() {
-    let arguments = vec!["--initial-feature-level=0".into()];
-    on_processes(Options { members: 1, arguments, ..Options::default() }, async |cluster| {
+    on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let pki = Pki::new().await?;
         cluster.kill(1).await?;
         let audit = pki.path("audit.log");
@@ -177,7 +175,6 @@ fn x509_acl_restricts_a_node_to_the_certificate_holder() {
         let list = || [Acl { scheme: "x509".into(), id: "CN=web".into(), permissions: Permissions::ALL }];
         let create = async |client: &Client| client.create("/of-web").data("secret").acl(list()).await;
 
-        ensure!(matches!(create(&of_web).await, Err(Error::InvalidAcl { .. })));
         let admin = Admin::new(&endpoints)?;
         ensure!(matches!(admin.clone().tls(web).finish_upgrade().await, Err(Error::NotPermitted { .. })));
         admin.tls(operator).finish_upgrade().await?;

@@ -212,7 +212,7 @@ impl Lock {
     pub(super) fn sequence_problem(&self) -> Option<Problem> {
         let used = self.queue.iter().filter_map(Entry::sequence).max().filter(|used| *used >= SEQUENCE_WARNING)?;
         let what = format!("{} {} has used {used} of its 10 billion sequence numbers", self.kind, self.path);
-        let next = "let its queue become empty for a moment, which restarts the numbering from feature level 8";
+        let next = "let its queue become empty for a moment, which restarts the numbering";
         Some(Problem::warning(Area::Locks, &self.path, what, next))
     }
 

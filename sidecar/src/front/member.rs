@@ -236,7 +236,10 @@ impl StatusSource for Member {
 
     fn readiness(&self) -> Vec<Check> {
         let missing = self.ensemble.readiness().borrow().missing.clone();
-        let applies = |what| self.id != MemberId::OBSERVER || matches!(what, NotReady::NoLeader | NotReady::CatchingUp);
+        let applies = |what| {
+            self.id != MemberId::OBSERVER
+                || matches!(what, NotReady::NoLeader | NotReady::CatchingUp | NotReady::LowLevel)
+        };
         let needed = READINESS_CHECKS.iter().filter(|(what, ..)| applies(*what)).map(|(blocker, name, passing)| {
             let ok = !missing.contains(blocker);
             Check { name, ok, detail: if ok { Diagnostic::new(passing) } else { blocker.into() } }
@@ -368,7 +371,7 @@ fn listener_status(listener: &Occupancy) -> ListenerStatus {
 }
 
 /// The readiness checks: the condition that fails each, its name, and its message when it passes.
-const READINESS_CHECKS: [(NotReady, &str, &str); 7] = [
+const READINESS_CHECKS: [(NotReady, &str, &str); 8] = [
     (NotReady::NotJoined, "joined", "this member has joined the ensemble"),
     (NotReady::NoLeader, "leader", "a leader is known"),
     (NotReady::CatchingUp, "caught_up", "this member has caught up with the leader"),
@@ -376,6 +379,7 @@ const READINESS_CHECKS: [(NotReady, &str, &str); 7] = [
     (NotReady::TooFewDisks, "disks", "a majority of members have registered their disks"),
     (NotReady::Diverged, "state", "this member's state matches the other members"),
     (NotReady::NotHeard, "proposals", "this member's proposals are being applied"),
+    (NotReady::LowLevel, "level", "the feature level is supported"),
 ];
 
 /// The liveness checks: the component, the check's name, and its messages for progress and for a stall.

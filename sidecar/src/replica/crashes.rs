@@ -51,7 +51,7 @@ impl Expiry {
         let Op::ExpireSession { session, attachment, .. } = command.op else { return None };
         let timeout_ms = tree.session(session)?.timeout_ms.into();
         let silent_ms = if command.lane.member == LEADER_STREAM { timeout_ms } else { 0 };
-        // Timeouts and crash detection name the attachment that has failed. Requests have not done so since 0.3.0.
+        // Timeouts and crash detection name the attachment that has failed. A request to expire a session does not.
         Some(Self { timeout_ms, silent_ms, is_requested: attachment == u64::MAX })
     }
 }

@@ -10,9 +10,6 @@
 //! not. The ZooKeeper protocol has no `Resync`. Its persistent watches catch up by a reconnect after a policy change,
 //! and by a change event after an ACL change.
 //!
-//! Older SDKs ignore `Resync` on a one-shot watch. That suits them, because their holders stop watching after one
-//! denied read, and their waiters leave a node behind. The withheld event reaches them as an ordinary one.
-//!
 //! Closing the affected connections is only a fallback: one wrong policy would disconnect every client twice, and
 //! Curator gives up leadership on each disconnect. Keeping the events of persistent watches would need unbounded
 //! memory, and disclose the names of unreadable nodes.

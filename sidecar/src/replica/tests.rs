@@ -776,34 +776,6 @@ fn events_of_unreadable_nodes_are_not_delivered() {
     assert_eq!(output(&queue), ["1=ok", "Created /open", "DataChanged /secret"]);
 }
 
-#[test]
-fn deletion_event_lists_siblings_if_few_and_world_readable() {
-    let mut member = Member::new();
-    let queue = member.open();
-    let left = |member: &mut Member, path: &str| {
-        member.read(&queue, 1, get(path, true), false);
-        member.by_other(Op::Delete(Delete { path: path.into(), version: -1 }));
-        let event = |item| if let Item::Event(event) = item { Some(event) } else { None };
-        let event = queue.take().items.into_iter().find_map(event).unwrap();
-        event.siblings.map(|names| names.to_vec())
-    };
-    for path in ["/line", "/line/b", "/line/a", "/line/c"] {
-        member.by_other(create(path));
-    }
-    assert_eq!(left(&mut member, "/line/c"), Some(vec!["a".to_owned(), "b".to_owned()]));
-
-    (0..attached::SIBLINGS_MAX).for_each(|at| member.by_other(create(&format!("/line/{at}"))));
-    assert_eq!(left(&mut member, "/line/a"), None, "there are too many siblings");
-
-    let owner = Identity { scheme: "digest".into(), id: "u:Jq7wMyA/w2Vd5WIDAKdu4OIIFEQ=".into() };
-    let acl = vec![Acl { permissions: Permissions::ALL, identity: owner.clone() }];
-    let secret = Create { path: "/secret".into(), data: None, mode: CreateMode::Persistent, acl };
-    member.other.identities = [owner].into();
-    member.by_other(Op::Create(secret));
-    member.by_other(create("/secret/a"));
-    assert_eq!(left(&mut member, "/secret/a"), None, "the parent is not world-readable");
-}
-
 /// Takes the queue's items, and returns only the responses.
 fn answers(queue: &SessionQueue) -> Vec<RequestResult> {
     let answer = |item| match item {

@@ -5,7 +5,7 @@
 //! the session timeout applies.
 //!
 //! The client sends a pidfd of its process with its first bytes, as `SCM_RIGHTS` data. Once the connection has closed
-//! and the pidfd reports an exit, the server proposes the same command as for a timeout, which needs no feature level.
+//! and the pidfd reports an exit, the server proposes the same command as for a timeout.
 //! Asking a local layer for proof of a failure is an idea from Falcon (Leners et al., SOSP 2011).
 //!
 //! A pidfd cannot refer to a later process, and works across PID namespaces. A proxy drops it, and a client that passes

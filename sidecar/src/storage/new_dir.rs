@@ -1,7 +1,6 @@
 //! Builds a data directory that already contains state, for a restore or recovery.
 //!
-//! Until it is complete, a marker file that names the command prevents members from starting with it. The identity file
-//! is written last, for older versions that do not know the marker.
+//! Until it is complete, a marker file that names the command prevents members from starting with it.
 
 use std::{
     fs, io,

@@ -8,7 +8,6 @@ use fastrand::Rng;
 use super::{Plan, millis, pick};
 use crate::{
     fault::{Kind, Listener},
-    level::Upgrade,
     machine::Dns,
 };
 
@@ -54,8 +53,6 @@ impl Plan {
 
     pub(super) fn links(&mut self, random: &mut Rng) {
         self.use_default_timeouts(random);
-        // Tokens need a feature level.
-        self.upgrade = Upgrade::AtBootstrap;
         let write_ms_max = match random.u8(..8) {
             0..2 => self.add_to_members(0, Kind::Bandwidth(Listener::Client, pick(&[5, 5, 10, 50], random))),
             2..5 => self.hang_a_peer_port(random),

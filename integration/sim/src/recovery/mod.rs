@@ -18,7 +18,6 @@ use tracing::info;
 use self::workload::Workload;
 use crate::{
     disaster::{Disaster, Remains},
-    level::Upgrade,
     machine::{self, End, Host},
     members::Members,
     plan::{BOOTSTRAP_WAIT, Plan},
@@ -53,9 +52,7 @@ pub(crate) async fn run(plan: &Plan, disaster: &Disaster, members: Members) -> R
     let started = recovery.start_successor(&survivors).await?;
     let first_term = recovery.wait_for_data(&started, first_zxid).await?;
     workload.contend_at(&recovery.members, &started);
-    if plan.upgrade == Upgrade::AtBootstrap {
-        workload.join_at(&recovery.members, FIRST);
-    }
+    workload.join_at(&recovery.members, FIRST);
     recovery.restart_first(&started).await?;
     if 2 * started.len() > disaster.successors.len() {
         workload.wait_for_grant().await.context("the successor is unavailable although a majority of it is running")?;

@@ -205,16 +205,11 @@ fn adding_members_that_have_not_started_keeps_the_quorum() {
 /// etcd issue 16798.
 #[test]
 fn members_can_be_added_while_some_are_down() {
-    // The first change raises the feature level, so it checks the versions of the members that stay.
-    let mut options = with_voters(5);
-    options.arguments.push("--initial-feature-level=0".into());
-    on_processes(options, async |cluster| {
+    on_processes(with_voters(5), async |cluster| {
         cluster.add_machines(&[6, 7]).await?;
         cluster.kill(4).await?;
         cluster.kill(5).await?;
         start(cluster, &[6, 7]).await?;
-        let (code, said) = try_member(cluster, &[1], &format!("replace 4 {}", cluster.list(&[6]))).await?;
-        ensure!(code == Some(1) && said.contains("member 5 does not answer"), "member 5's version is unknown: {said}");
 
         member(cluster, &format!("replace 4,5 {}", cluster.list(&[6, 7]))).await?;
 

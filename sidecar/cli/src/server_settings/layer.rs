@@ -349,8 +349,8 @@ pub(crate) struct Layer {
     #[arg(long, env = "QUORATE_REAP_PERIOD_MS", millis())]
     pub(crate) reap_period_ms: Option<u64>,
 
-    /// Feature level at which a new ensemble starts, if all members are running and support it; lower it to add members
-    /// or observers of an earlier version later [default: the highest]
+    /// Feature level at which a new ensemble starts; lower it to add members or observers of the previous release later.
+    /// A level below 9 means 9 [default: the highest]
     #[arg(long, env = "QUORATE_INITIAL_FEATURE_LEVEL", value_name = "N")]
     pub(crate) initial_feature_level: Option<u32>,
 

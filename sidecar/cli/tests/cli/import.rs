@@ -169,21 +169,15 @@ fn acls_are_imported_only_with_credentials_that_can_read_them() {
 }
 
 #[test]
-fn x509_acls_are_imported_once_the_upgrade_is_finished() {
-    let both = Move::with(timeouts::ensemble(1).feature_level(0));
+fn x509_acls_are_imported() {
+    let both = Move::start();
     let list = vec![
         Acl { permissions: Permissions::ALL, scheme: "x509".into(), id: "CN=web,O=Acme".into() },
         Acl::world(Permissions::ALL),
     ];
-    both.runtime.block_on(async {
-        both.from.admin().finish_upgrade().await.unwrap();
-        both.from.create("/web").acl(list.clone()).await.unwrap();
-    });
+    both.runtime.block_on(async { both.from.create("/web").acl(list.clone()).await }).unwrap();
 
-    let early = both.import(&[]);
-    assert!(early.code == Some(1) && early.out.contains("`quorate upgrade finish`"), "{early:?}");
-    both.runtime.block_on(async { both.to.admin().finish_upgrade().await }).unwrap();
-    both.report(0, &["--overwrite"]);
+    both.report(0, &[]);
 
     assert_eq!(both.acl("/web"), list);
 }

@@ -198,10 +198,10 @@ async fn job_run_reports_the_outcome_or_why_there_is_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "second tier: long"]
-async fn a_paused_job_is_a_problem_only_if_an_old_replica_runs_it() {
+async fn a_paused_job_is_not_a_problem() {
     let setup = Setup::start().await;
     let client = setup.client("jobs").await;
-    let mut record = json!({"v": 1, "due": "2020-01-01T03:00:00Z", "schedule": {"every_ms": 1000}});
+    let record = json!({"v": 1, "due": "2020-01-01T03:00:00Z", "schedule": {"every_ms": 1000}});
     client.set("/jobs/a", record.to_string()).or_create().await.unwrap();
     setup.fails("job pause other", 3, "quorate job list");
     assert_eq!(setup.json("job resume a")["changed"], false);
@@ -214,10 +214,6 @@ async fn a_paused_job_is_a_problem_only_if_an_old_replica_runs_it() {
         assert!(jobs[0]["problem"].is_null(), "{jobs}");
         assert_eq!(jobs[0]["paused_since_ms"].is_i64(), state == "paused");
     }
-
-    record["runs"] = json!([{"due": "2999-01-01T00:00:00Z", "by": "old[1]", "token": 5, "outcome": "succeeded"}]);
-    client.set("/jobs/a", record.to_string()).await.unwrap();
-    assert_eq!(setup.json("job show a")["problem"]["what"], "job /jobs/a is paused, but old[1] has run it");
 }
 
 #[quorate_testkit::test(worker_threads = 2, real_time = "starts a child process")]

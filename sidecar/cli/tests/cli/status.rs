@@ -79,19 +79,16 @@ fn check_through_the_only_reachable_member_covers_the_others() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[quorate_testkit::test]
 async fn check_warns_until_an_upgrade_is_finished() {
-    let ensemble = timeouts::ensemble(1).feature_level(0).start().await.unwrap();
-    let check = || run(&mut quorate(["check", "--endpoint", &ensemble.endpoint(1)]));
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
+    let finished = Admin::new(ensemble.endpoint(1)).unwrap().status().await.unwrap();
+    let mut unfinished = finished.clone();
+    unfinished.level -= 1;
+    let found = |status| format!("{:?}", problems(&[(ensemble.endpoint(1), Ok(status))], &[]));
 
-    let unfinished = check();
-    assert!(
-        unfinished.code == Some(0) && unfinished.out.contains("`quorate upgrade finish --endpoint"),
-        "{unfinished:?}"
-    );
-
-    Admin::new(ensemble.endpoint(1)).unwrap().finish_upgrade().await.unwrap();
-    assert!(!check().out.contains("upgrade"));
+    assert!(found(unfinished).contains("`quorate upgrade finish`"));
+    assert!(!found(finished).contains("upgrade"));
 }
 
 #[quorate_testkit::test]

@@ -402,7 +402,7 @@ fn op_from_proto(op: Option<peer::command::Op>) -> Result<Op, CommandError> {
     })
 }
 
-/// The command has no `op`, so that earlier versions reject it instead of ignoring its conditions.
+/// The command has no `op`, so that a reader that does not know conditions rejects it instead of ignoring them.
 fn conditional_to_proto(conditional: &Conditional) -> peer::Command {
     let write = Some(Box::new(op_to_proto(conditional.write().clone())));
     let condition = |mzxid: &Option<Zxid>| peer::Condition { mzxid: mzxid.map(|mzxid| mzxid.0) };

@@ -39,7 +39,7 @@ pub(crate) struct EnsembleConfig {
     pub(crate) limits: Limits,
     /// How often the leader checks for container and TTL nodes to delete.
     pub(crate) reap_period: Duration,
-    /// The feature level of a new ensemble whose members all support it.
+    /// The feature level of a new ensemble.
     pub(crate) initial_level: u32,
     /// A snapshot is due once the log has grown by both this many bytes and the size of the last snapshot.
     pub(crate) snapshot_log_bytes_min: u64,

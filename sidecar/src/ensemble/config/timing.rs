@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-/// The election timeout up to which the intervals are proportional to it. Members of version 0.6.0 have it as their
-/// default, and need heartbeats at the corresponding rate.
+/// The intervals are proportional to this, once it is limited to between half of the election timeout and all of it.
 const PACE: Duration = Duration::from_millis(600);
 
 /// The least time that a connection attempt or a request gets, whatever the election timeout.
@@ -232,7 +231,7 @@ mod tests {
     #[test]
     fn rescue_after_a_broken_or_hung_connection_fits_into_the_default_lease() {
         let timing = default();
-        // A client of version 0.6.0 has a lease of 9 s, which it renews every 2 s.
+        // What remains of a lease of 9 s that is renewed every 2 s.
         let remaining = Duration::from_secs(7);
 
         let after_a_break = timing.silence_max() + timing.stuck_after() + timing.contact_lost();

@@ -51,7 +51,7 @@ pub(crate) struct Health {
     pub(crate) condition: Condition,
     /// Describes a condition that is not healthy.
     pub(crate) trouble: Option<String>,
-    /// The member's last report, even if it is down now. Older versions send none.
+    /// The member's last report, even if it is down now.
     pub(crate) report: Option<PeerReport>,
     round_trip: Duration,
     /// The duration of the fastest recent poll, if even that was slow.

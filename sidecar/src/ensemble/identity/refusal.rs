@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_tree::MemberId;
+use quorate_tree::{MemberId, VERSION_MIN};
 
 use super::stale_disk::StaleReason;
 
@@ -44,8 +44,8 @@ pub(crate) enum PeerRefusal {
     )]
     Predecessor { peer: MemberId, theirs: u64, successor: u64 },
     #[error(
-        "member {peer} runs an older version that does not support feature level {level}, which member {me} uses; \
-         upgrade member {peer} to the version that the other members run"
+        "member {peer} runs an older version that does not support feature level {level}, which member {me} needs; \
+         upgrade member {peer} to the version that member {me} runs (all members need version {VERSION_MIN} or later)"
     )]
     OlderRules { me: MemberId, peer: MemberId, level: u32 },
     #[error(

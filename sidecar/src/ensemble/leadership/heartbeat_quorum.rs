@@ -56,7 +56,7 @@ struct HeartbeatAck {
 
 impl HeartbeatQuorum {
     /// Records that `member` acknowledged a heartbeat of `term` that was sent at `asked_at`, and promised not to vote
-    /// for another member for `promise`. Older versions send a zero promise.
+    /// for another member for `promise`.
     pub(crate) fn answered(&self, member: MemberId, term: u64, asked_at: Moment, promise: Duration) {
         let took = Clock::now().since(asked_at);
         let answer =

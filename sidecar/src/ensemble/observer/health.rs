@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_tree::Tree;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until},
@@ -79,9 +80,11 @@ async fn watch_readiness(view: &UpstreamView, parts: &Parts, readiness: &watch::
             Some(_) => vec![NotReady::CatchingUp],
         };
         let is_catching_up = missing == [NotReady::CatchingUp];
-        if readiness.borrow().missing != missing {
-            info!(ready = missing.is_empty(), ?missing, "readiness");
-            readiness.send_replace(Readiness { missing });
+        let next = Readiness::at_level(parts.replica.read(Tree::level), missing);
+        if *readiness.borrow() != next {
+            info!(ready = next.is_ready(), missing = ?next.missing, "readiness");
+            next.warn_of_low_level();
+            readiness.send_replace(next);
         }
         // Both senders live as long as the ensemble.
         tokio::select! {

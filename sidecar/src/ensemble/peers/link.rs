@@ -89,7 +89,7 @@ struct Calls {
 /// Why a request to a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// A handshake got no response. `quorate check` of version 0.2.0 looks for the words "does not answer".
+    /// A handshake got no response.
     #[error(
         "member {peer} does not answer at {address}: {}",
         status.message()

@@ -1,6 +1,6 @@
 //! Sends snapshots from the leader to a follower that needs entries which have been purged.
 //!
-//! Each attempt transfers the whole file, so a rejected snapshot (a full disk, an older version, a damaged file) is
+//! Each attempt transfers the whole file, so a rejected snapshot (a full disk or a damaged file) is
 //! retried with a growing delay. An unreachable follower is retried at the usual rate.
 
 use std::{sync::Arc, time::Duration};

@@ -126,7 +126,7 @@ impl StoreBuilder<Types, LogStore, SuiteMachine, Guard> for Builder {
             election_timeout_ms: 600,
             limits: Limits::DEFAULT,
             reap_period: Duration::from_secs(60),
-            initial_level: 0,
+            initial_level: quorate_tree::LEVEL_MAX,
             snapshot_log_bytes_min: SNAPSHOT_LOG_BYTES_MIN,
             metrics: crate::telemetry::metrics::Metrics::new(MemberId(1)).ensemble,
             join: Vec::new(),

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, fmt::Write as _, fs};
 
 use openraft::{EntryPayload, RaftLogReader as _};
-use quorate_tree::LEVEL_MAX;
+use quorate_tree::LEVEL_MIN;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -50,25 +50,26 @@ async fn single_member_ensemble_serves_and_survives_a_restart() {
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
-async fn new_ensemble_starts_at_the_configured_feature_level() {
-    for initial_level in [LEVEL_MAX, 2] {
+async fn new_ensemble_starts_at_the_configured_feature_level_or_the_lowest_that_is_served() {
+    for (initial_level, expected) in [(LEVEL_MAX, LEVEL_MAX), (2, LEVEL_MIN)] {
         let mut cluster = Cluster { initial_level, ..Cluster::new(3) };
 
         cluster.start_all().await;
 
         for (member, running) in cluster.running() {
-            assert_eq!(running.replica.read(Tree::level), initial_level, "member {member}");
+            assert_eq!(running.replica.read(Tree::level), expected, "member {member}");
         }
         cluster.stop().await;
     }
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
-async fn majority_bootstraps_at_level_0_and_the_last_member_joins_later() {
-    let mut cluster = Cluster { initial_level: LEVEL_MAX, ..Cluster::new(3) };
+async fn majority_bootstraps_at_the_highest_level_and_the_last_member_joins_later() {
+    let mut cluster = Cluster::new(3);
     cluster.start(2).await;
     cluster.start(3).await;
     cluster.ready().await;
+    assert_eq!(cluster.member(2).replica.read(Tree::level), LEVEL_MAX);
     let session = cluster.member(2).open_session(10_000).await;
     cluster.member(2).write(session, create("/before")).await;
 
@@ -76,7 +77,7 @@ async fn majority_bootstraps_at_level_0_and_the_last_member_joins_later() {
     cluster.ready().await;
 
     assert!(cluster.agreed("/").await.contains(&"before".to_owned()));
-    assert_eq!(cluster.member(1).replica.read(Tree::level), 0, "the absent member might have run an older version");
+    assert_eq!(cluster.member(1).replica.read(Tree::level), LEVEL_MAX);
     cluster.stop().await;
 }
 
@@ -187,7 +188,7 @@ async fn disk_registration_is_retried_if_the_leader_task_starts_late() {
         leader,
         leadership: parts.view.leadership.clone(),
         timing: parts.hand_over.timing,
-        initial_level: 0,
+        initial_level: LEVEL_MAX,
     };
     let stop = CancellationToken::new();
     let task = tokio::spawn(task.run(stop.clone()));

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_tree::{
-    Acl, Author, Create, CreateMode, Limits, MemberId, Op, Reply, SessionId, SetData, Tree, WriteNumber,
+    Acl, Author, Create, CreateMode, LEVEL_MAX, Limits, MemberId, Op, Reply, SessionId, SetData, Tree, WriteNumber,
 };
 use tempfile::TempDir;
 use tokio::{
@@ -124,7 +124,7 @@ impl Cluster {
             disks_low: false,
             from_backup: None,
             election_timeout_ms: 600,
-            initial_level: 0,
+            initial_level: LEVEL_MAX,
             join: Vec::new(),
         }
     }

@@ -78,7 +78,8 @@ impl Quorum {
 
 /// Whether this member has no leader, but has a valid replica that it could serve reads from.
 fn is_leaderless(readiness: &Readiness) -> bool {
-    let never = [NotReady::NotJoined, NotReady::NoVote, NotReady::LogNotApplied, NotReady::Diverged];
+    let never =
+        [NotReady::NotJoined, NotReady::NoVote, NotReady::LogNotApplied, NotReady::Diverged, NotReady::LowLevel];
     readiness.missing.contains(&NotReady::NoLeader) && !never.iter().any(|what| readiness.missing.contains(what))
 }
 
@@ -97,6 +98,7 @@ mod tests {
             assert!(!is_leaderless(&readiness(missing)), "{missing:?}");
         }
         assert!(!is_leaderless(&readiness(&[NotReady::Diverged, NotReady::NoLeader])));
+        assert!(!is_leaderless(&Readiness::at_level(8, vec![NotReady::NoLeader])));
     }
 
     #[tokio::test(start_paused = true)]

@@ -84,7 +84,7 @@ impl Situation {
     /// Whether a follower is near enough to a quorum. This leader does not count, because it may be unreachable.
     fn could_lead(&self, candidate: &Follower) -> bool {
         let reports = |one: &Follower, other: &Follower| one.distant_peers.contains(&other.member);
-        // Either report suffices, because versions before 0.8.0 send none.
+        // Either report suffices, because the other member may not have measured the round trip yet.
         let is_near = |other: &&Follower| !reports(candidate, other) && !reports(other, candidate);
         self.is_quorum(self.followers.iter().filter(is_near).count())
     }

@@ -28,12 +28,10 @@
 //! - A snapshot does not show how much of a forgotten stream was applied. A member that installs such a snapshot drops
 //!   its pending proposals, which disconnects their clients.
 //! - The tree keeps only the stream with the highest incarnation, whichever disk that belongs to, so the leader drops
-//!   the no-op of a replaced disk. A leader before 0.7.0 does not, so a member also sends nothing while its replica
-//!   shows another disk.
+//!   the no-op of a replaced disk. A member also sends nothing while its replica shows another disk.
 //!
 //! Never renumbering a proposal would not suffice: a revived stream still repeats a write under its original number,
-//! and clients would have to reconnect. A tree that never forgets would need a feature level, and another rule below
-//! that level.
+//! and clients would have to reconnect. A tree that never forgets would need a new feature level.
 
 use std::collections::VecDeque;
 
