@@ -118,7 +118,7 @@ pub fn lock_path(node: &str) -> Option<&str> {
 }
 
 /// Returns whether the contenders are the candidates of an election, or `None` if none of them declares what it is. The
-/// locks and elections of other clients, and candidates of version 0.7.0 or earlier, can have the same nodes. This does no I/O.
+/// locks and elections of other clients can have the same nodes. This does no I/O.
 #[doc(hidden)]
 pub fn is_election(queue: &Queue) -> Option<bool> {
     let mut participants = queue.entries.iter().map(|entry| &entry.participant);

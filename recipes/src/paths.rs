@@ -22,12 +22,7 @@ pub(crate) fn or_exists<T>(created: quorate::Result<T>) -> quorate::Result<()> {
 /// Returns the subtrees at or below `root` that the client may read. Fails with `NoAuth` if there are none.
 pub(crate) async fn readable_subtrees(client: &Client, root: &str) -> quorate::Result<Vec<String>> {
     let subtrees = client.readable(root).await?.subtrees;
-    if subtrees.is_empty() { Err(denied(client, root).await) } else { Ok(subtrees) }
-}
-
-/// Returns the error for a path that the client may not read.
-pub(crate) async fn denied(client: &Client, path: &str) -> quorate::Error {
-    quorate::internal::read_denial(client, path).await.unwrap_or_else(|| quorate::Error::NoAuth { path: path.into() })
+    if subtrees.is_empty() { Err(quorate::internal::read_denial(client, root).await) } else { Ok(subtrees) }
 }
 
 #[cfg(test)]

@@ -34,7 +34,8 @@ where
             continue;
         }
         let delay = if is_outage(&error) {
-            // Fails if the client has stopped permanently, or if its credentials are rejected, which `is_denied`.
+            // Fails if the client has stopped permanently, if the servers are too old, or if its credentials are
+            // rejected, which `is_denied`.
             Box::pin(client.ready(Duration::MAX)).await?;
             outage_delays.get_or_insert_with(|| Box::new(RetryPolicy::forever().delays())).next_delay()
         } else if is_transient(&error) {

@@ -1,7 +1,5 @@
 //! The lifecycle of a service: registration, health, operator overrides and shutdown.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::{
     convert::Infallible,
     env,
@@ -506,9 +504,9 @@ async fn replica_gives_up_its_leadership_while_it_is_out_of_service() {
     service.app.spawn_while_ready(async move |stop| {
         let lead = |_| {
             counter.fetch_add(1, SeqCst);
-            pending::<()>()
+            pending::<anyhow::Result<()>>()
         };
-        election.run(stop, lead).await
+        election.try_run(stop, lead).await
     });
     eventually("the first term", async || terms.load(SeqCst) == 1).await;
 

@@ -2,13 +2,11 @@
 //!
 //! A node above the size limit gets the same error as data in a full tree. A full disk is retryable, like a full reserve.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::time::Duration;
 
 use quorate::{Client, RetryPolicy};
 use quorate_recipes::{CancellationToken, Instance, Job, Partitions, Registry, Result, discovery::HealthStatus};
-use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
+use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::{
     timeouts,
     wait::{PATIENCE, eventually, soon},
@@ -20,12 +18,8 @@ use crate::logs;
 const LARGE: usize = 600_000;
 
 async fn start() -> (TestEnsemble, Client) {
-    start_with(TestEnsemble::builder()).await
-}
-
-async fn start_with(builder: TestEnsembleBuilder) -> (TestEnsemble, Client) {
     logs::capture();
-    let ensemble = builder.members(1).tick(timeouts::TICK).start().await.unwrap();
+    let ensemble = TestEnsemble::builder().members(1).tick(timeouts::TICK).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).session_timeout(PATIENCE).retry(RetryPolicy::never());
     (ensemble, client.connect().await.unwrap())
 }
@@ -85,9 +79,9 @@ async fn partitions_resume_when_the_assignment_fits() {
     }
     let partitions = Partitions::new(&client, path, ["own"]).unwrap();
     let done = CancellationToken::new();
-    let run = partitions.run(done.clone(), |_| {
+    let run = partitions.try_run(done.clone(), |_| {
         done.cancel();
-        async {}
+        async { anyhow::Ok(()) }
     });
 
     resumes(path, run, async { client.delete(&format!("{path}/members/a")).await.unwrap() }).await;
@@ -112,11 +106,9 @@ async fn a_rejected_change_of_health_is_written_later() {
 
 #[quorate_testkit::test]
 async fn a_mutex_is_released_on_a_full_disk() {
-    for level in [6, 7] {
-        let (ensemble, client) = start_with(TestEnsemble::builder().feature_level(level)).await;
-        let guard = quorate_recipes::Mutex::new(&client, "/lock").unwrap().lock().await.unwrap();
-        fill_disk(&ensemble, &client).await;
+    let (ensemble, client) = start().await;
+    let guard = quorate_recipes::Mutex::new(&client, "/lock").unwrap().lock().await.unwrap();
+    fill_disk(&ensemble, &client).await;
 
-        guard.release().await.unwrap();
-    }
+    guard.release().await.unwrap();
 }

@@ -1,7 +1,5 @@
 //! Metrics and the list of holdings for a client's locks, registrations and settings.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
@@ -103,10 +101,10 @@ async fn lost_leadership_is_counted_if_the_task_notices_it_before_the_monitor() 
     let election = Election::builder(&client, "/suspended-leader").build().unwrap();
     let shutdown = CancellationToken::new();
 
-    let run = election.run(shutdown.clone(), |_| {
+    let run = election.try_run(shutdown.clone(), |_| {
         skew.sleep(Duration::from_secs(3600));
         shutdown.cancel();
-        std::future::pending::<()>()
+        std::future::pending::<anyhow::Result<()>>()
     });
     soon("the term", run).await.unwrap();
 

@@ -1,7 +1,5 @@
 //! Recipes stay correct while a permission is withdrawn, and recover when it returns.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::StreamExt;
@@ -18,10 +16,7 @@ use quorate_recipes::{
     task,
 };
 use quorate_sidecar::testing::TestEnsemble;
-use quorate_testkit::{
-    timeouts,
-    wait::{PATIENCE, eventually, soon},
-};
+use quorate_testkit::wait::{PATIENCE, eventually, soon};
 use tokio::sync::mpsc;
 
 use crate::logs;
@@ -267,30 +262,22 @@ async fn a_holder_that_may_not_read_its_node_notices_an_eviction() {
 }
 
 #[quorate_testkit::test]
-async fn denied_cleanup_is_reported_and_finishes_when_the_permission_returns() {
-    // Before feature level 5, an ACL can deny the deletion of a session's own nodes.
-    let ensemble = timeouts::ensemble(1).feature_level(4).start().await.unwrap();
-    let builder = || Client::builder(ensemble.endpoints()).session_timeout(PATIENCE);
-    let web = builder().connect().await.unwrap();
-    let other = builder().auth("digest", "other:secret");
-    let setup = Setup { web, other: other.connect().await.unwrap(), ensemble };
-    let guard = Mutex::new(&setup.web, "/lock").unwrap().lock().await.unwrap();
-    let registration = Registry::spring(&setup.web).register(stock("a")).await.unwrap();
-    let parents = ["/lock", "/services/stock"];
-    for path in parents {
-        setup.allow(path, Permissions::READ).await;
-    }
+async fn denied_cleanup_finishes_when_the_permission_returns() {
+    let setup = Setup::start(0).await;
+    // No ACL can deny the deletion of a session's own ephemeral node.
+    setup.web.create("/parent/persistent").parents().await.unwrap();
+    setup.allow("/parent", Permissions::READ).await;
 
-    assert!(matches!(guard.release().await, Err(Error::Client(NoAuth { .. }))));
-    assert!(registration.deregister().await.is_err());
+    setup.web.janitor().reserve().await.unwrap().send(quorate::Release::node("/parent/persistent"));
+
     // The cleanup task works in order, so the first deletion has been denied when this one is done.
-    drop(Mutex::new(&setup.web, "/later").unwrap().lock().await.unwrap());
+    setup.web.create("/later/node").parents().await.unwrap();
+    setup.web.janitor().reserve().await.unwrap().send(quorate::Release::node("/later/node"));
     eventually("the later release", async || setup.is_free("/later").await).await;
+    assert!(!setup.is_free("/parent").await);
 
-    for path in parents {
-        setup.allow(path, Permissions::ALL).await;
-        eventually(path, async || setup.is_free(path).await).await;
-    }
+    setup.allow("/parent", Permissions::ALL).await;
+    eventually("the denied release", async || setup.is_free("/parent").await).await;
 }
 
 #[quorate_testkit::test]
@@ -326,8 +313,8 @@ async fn elections_partitions_and_jobs_stop_while_denied_and_resume() {
     };
     let recipes = || async {
         tokio::select! {
-            result = election.run(shutdown.clone(), |term| work(term.cancellation())) => result,
-            result = partitions.run(shutdown.clone(), |partition: Partition| work(partition.cancellation())) => result,
+            result = election.try_run(shutdown.clone(), |term| work(term.cancellation())) => result,
+            result = partitions.try_run(shutdown.clone(), |partition: Partition| work(partition.cancellation())) => result,
             result = job.run(shutdown.clone(), |run| work(run.cancellation())) => result,
         }
     };
@@ -411,8 +398,8 @@ async fn elections_partitions_and_jobs_outlast_a_revoked_token() {
     };
 
     tokio::select! {
-        result = election.run(shutdown.clone(), |_| work("election")) => panic!("the election gave up: {result:?}"),
-        result = partitions.run(shutdown.clone(), |_| work("partition")) => panic!("partitions gave up: {result:?}"),
+        result = election.try_run(shutdown.clone(), |_| work("election")) => panic!("the election gave up: {result:?}"),
+        result = partitions.try_run(shutdown.clone(), |_| work("partition")) => panic!("partitions gave up: {result:?}"),
         result = job.run(shutdown.clone(), |_| work("job")) => panic!("the job gave up: {result:?}"),
         () = soon("the recovery", operator) => {}
     }
@@ -563,7 +550,7 @@ async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
     };
     let operator = async |health: Health| {
         eventually("healthy tasks", is_healthy).await;
-        let is_started = async || setup.other.exists("/jobs-index/%2Fwork%2Frare").await.unwrap().is_some();
+        let is_started = async || setup.other.exists("/jobs-index/work/rare").await.unwrap().is_some();
         eventually("the start of the rare job", is_started).await;
 
         setup.grant("/tasks-status").await;

@@ -44,7 +44,7 @@ fn ids(view: &ServiceView) -> String {
     view.instances().iter().map(|instance| instance.id()).collect()
 }
 
-/// The children of the service's node, as a ZooKeeper client or an older SDK sees them.
+/// The children of the service's node, as a ZooKeeper client sees them.
 async fn nodes(client: &Client) -> Vec<String> {
     client.children("/services/stock").linearizable().await.unwrap().names
 }

@@ -1,23 +1,23 @@
 //! Updates of a node that is deleted and created again after the recipe has read it. The new node has the same version,
-//! so only its mzxid reveals the change, from feature level 9.
+//! so only its mzxid reveals the change.
 
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
 use quorate::{Client, CreateMode, Txn};
 use quorate_recipes::{
-    Counter, SharedValue,
+    SharedValue,
     config::{Config, ConfigError, History},
-    discovery::{Instance, InstanceBuilder, OnConflict, Registry, Status},
+    discovery::{Instance, InstanceBuilder, Registry, Status},
 };
-use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
+use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::{timeouts, wait::soon};
 
 const LIMIT: &str = "/config/orders/limit";
 const INSTANCE: &str = "/services/orders/a";
 
-async fn start(builder: TestEnsembleBuilder) -> (TestEnsemble, Client) {
-    let ensemble = builder.start().await.unwrap();
+async fn start() -> (TestEnsemble, Client) {
+    let ensemble = timeouts::ensemble(1).start().await.unwrap();
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     (ensemble, client)
 }
@@ -51,14 +51,14 @@ fn instance() -> InstanceBuilder {
 
 #[quorate_testkit::test]
 async fn shared_value_starts_again_from_a_recreated_node() {
-    let (_ensemble, client) = start(timeouts::ensemble(1)).await;
+    let (_ensemble, client) = start().await;
 
     assert_eq!(update_during_recreation(&client).await, 11);
 }
 
 #[quorate_testkit::test]
 async fn edit_conflicts_with_a_recreated_setting() {
-    let (_ensemble, client) = start(timeouts::ensemble(1)).await;
+    let (_ensemble, client) = start().await;
     let config = orders(&client).await;
     let edits =
         [config.edit().set("limit", 2), config.edit().remove("limit"), config.edit().set("limit", 1).set("other", 1)];
@@ -74,7 +74,7 @@ async fn edit_conflicts_with_a_recreated_setting() {
 
 #[quorate_testkit::test]
 async fn rollback_conflicts_with_a_recreated_setting() {
-    let (_ensemble, client) = start(timeouts::ensemble(1)).await;
+    let (_ensemble, client) = start().await;
     let _config = orders(&client).await;
     let revision = client.get(LIMIT).await.unwrap().stat.mzxid;
     let rollback = History::new(&client, "/config", "orders").undo(revision).await.unwrap();
@@ -89,7 +89,7 @@ async fn rollback_conflicts_with_a_recreated_setting() {
 /// A recovery gives every node a new mzxid, and keeps its data and version.
 #[quorate_testkit::test]
 async fn settings_can_be_edited_after_a_recovery() {
-    let (mut ensemble, client) = start(timeouts::ensemble(1)).await;
+    let (mut ensemble, client) = start().await;
     let config = orders(&client).await;
     let session = client.session().unwrap();
 
@@ -102,7 +102,7 @@ async fn settings_can_be_edited_after_a_recovery() {
 
 #[quorate_testkit::test]
 async fn status_override_keeps_the_address_of_a_recreated_instance() {
-    let (_ensemble, client) = start(timeouts::ensemble(1)).await;
+    let (_ensemble, client) = start().await;
     let registry = Registry::spring(&client);
     let registration = registry.register(instance()).await.unwrap();
     let first = String::from_utf8(client.get(INSTANCE).await.unwrap().data.into()).unwrap();
@@ -125,41 +125,4 @@ async fn status_override_keeps_the_address_of_a_recreated_instance() {
         registry.set_status("orders", "a", Status::Up).await.unwrap();
         client.delete(INSTANCE).await.unwrap();
     }
-}
-
-#[quorate_testkit::test]
-async fn recipes_compare_only_versions_below_level_9() {
-    let (ensemble, client) = start(timeouts::ensemble(1).feature_level(8)).await;
-
-    assert_eq!(update_during_recreation(&client).await, 2);
-
-    let counter = Counter::new(&client, "/count").unwrap();
-    counter.increment().await.unwrap();
-    assert_eq!(counter.increment().await.unwrap(), 2);
-
-    let config = orders(&client).await;
-    let outdated = config.edit().set("limit", 3);
-    let revision = config.edit().set("limit", 2).commit().await.unwrap();
-    assert!(matches!(outdated.commit().await, Err(ConfigError::Conflict { .. })));
-    History::new(&client, "/config", "orders").undo(revision).await.unwrap().apply().await.unwrap();
-    assert_eq!(client.get(LIMIT).await.unwrap().data, "1");
-
-    let registry = Registry::spring(&client);
-    let registration = registry.register(instance()).await.unwrap();
-    registration.update(|instance| instance.weight(5)).await.unwrap();
-    registry.set_status("orders", "a", Status::OutOfService).await.unwrap();
-    let other = Client::builder(ensemble.endpoints()).connect().await.unwrap();
-    let stolen = Registry::spring(&other).on_conflict(OnConflict::Steal).register(instance()).await.unwrap();
-    registration.deregister().await.unwrap();
-    stolen.deregister().await.unwrap();
-    assert_eq!(other.exists(INSTANCE).await.unwrap(), None);
-}
-
-#[quorate_testkit::test]
-async fn open_session_uses_the_mzxid_once_the_upgrade_is_finished() {
-    let (_ensemble, client) = start(timeouts::ensemble(1).feature_level(8)).await;
-
-    client.admin().finish_upgrade().await.unwrap();
-
-    assert_eq!(update_during_recreation(&client).await, 11);
 }

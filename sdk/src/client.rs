@@ -22,8 +22,8 @@ use crate::{
     transport::failure::Failure,
 };
 
-/// How long `ready` waits when TLS or authorization fails, since retrying is unlikely to help.
-const TLS_PATIENCE: Duration = Duration::from_secs(5);
+/// How long `ready` waits after a failure that needs an operator, since retrying is unlikely to help.
+const REJECTION_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A client of a Quorate ensemble.
 ///
@@ -153,8 +153,8 @@ impl Client {
     /// # Errors
     ///
     /// If `within` elapses, returns the error of the last connection attempt, or [`Error::Timeout`] if no attempt has
-    /// finished. TLS and authorization errors are returned after at most 5 seconds. Fails immediately if the client is
-    /// closed or has stopped permanently.
+    /// finished. TLS and authorization errors are returned after at most 5 seconds, and so is [`Error::Refused`] if the
+    /// servers are too old. Fails immediately if the client is closed or has stopped permanently.
     ///
     /// # Cancel safety
     ///
@@ -166,11 +166,10 @@ impl Client {
             let ready = latest.wait_for(|(_, state)| state.is_connected() || self.core.outbox.shut().is_some());
             self.core.runtime.timeout(within, ready).await.map(drop)
         };
-        let mut waited = ready(within.min(TLS_PATIENCE)).await;
-        // Certificate and permission problems need an operator, so waiting longer does not help.
-        let is_hopeless = matches!(&*self.core.last_failure.read(), Some(Failure::Tls(_) | Failure::NotPermitted(_)));
-        if waited.is_err() && within > TLS_PATIENCE && !is_hopeless {
-            waited = ready(within - TLS_PATIENCE).await;
+        let mut waited = ready(within.min(REJECTION_PATIENCE)).await;
+        let is_hopeless = self.core.last_failure.read().as_ref().is_some_and(Failure::needs_operator);
+        if waited.is_err() && within > REJECTION_PATIENCE && !is_hopeless {
+            waited = ready(within - REJECTION_PATIENCE).await;
         }
         if let Some(shut) = self.core.outbox.shut() {
             return Err(shut.error(false));

@@ -184,7 +184,7 @@ async fn denial_says_whether_the_policy_or_an_acl_lacks_which_permission() {
         let error = error.unwrap();
         assert!(error.code() == -102 && error.summary().ends_with(&expected), "{error}");
     }
-    assert!(matches!(plain.get("/closed").await, Err(Error::NoAuth { path }) if path == "/closed"));
+    assert!(matches!(plain.get("/closed").await, Err(Error::NoAuth { path, denial: None, .. }) if path == "/closed"));
 }
 
 /// Each admin call, and whether every client that can open a session may make it.

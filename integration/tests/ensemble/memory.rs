@@ -66,7 +66,11 @@ async fn filled(cluster: &Cluster) -> Result<Client> {
 /// Fails unless a write is rejected because of this limit.
 async fn ensure_full(client: &Client, limit: &str) -> Result<()> {
     match client.create("/probe").sequential().data(VALUE).await {
-        Err(Error::LimitExceeded { message }) if message.contains(&format!("--memory-limit of {limit}")) => Ok(()),
+        Err(Error::LimitExceeded { message, is_tree_full: true, .. })
+            if message.contains(&format!("--memory-limit of {limit}")) =>
+        {
+            Ok(())
+        }
         other => bail!("expected a rejection that names {limit}, got {other:?}"),
     }
 }

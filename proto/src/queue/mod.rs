@@ -1,6 +1,7 @@
 //! The rules for who blocks whom in the wait queue of a lock, election or semaphore. This is not a stable API.
 //!
-//! A server keeps a [`Queue`] up to date and answers from it. A client builds one from the listing of an older server.
+//! A server keeps a [`Queue`] up to date and answers from it. If a queue is too long to index, the server sends a
+//! listing, from which the client builds one.
 //!
 //! | Contender | Granted when |
 //! |---|---|

@@ -48,8 +48,7 @@ pub fn record_http_status(span: &Span, status: http::StatusCode) {
 #[cfg(feature = "grpc")]
 pub(super) fn record_grpc_status(span: &Span, code: tonic::Code) {
     let name = quorate_common::otel::grpc_status_name(code as i64);
-    span.record("rpc.status_code", name).record("rpc.response.status_code", name);
-    span.record("rpc.grpc.status_code", i32::from(code));
+    span.record("rpc.status_code", name);
     if code != tonic::Code::Ok {
         record_error(span, name);
     }
@@ -75,8 +74,6 @@ fn client_span(operation: &str) -> Span {
         rpc.system.name = Empty,
         rpc.method = Empty,
         rpc.status_code = Empty,
-        rpc.response.status_code = Empty,
-        rpc.grpc.status_code = Empty,
         "error.type" = Empty,
     )
 }

@@ -41,7 +41,7 @@ pub struct ReplicaReport {
     pub revision: u64,
     /// The live values that have rejected their settings and kept an earlier value.
     pub rejected: Vec<Rejection>,
-    /// The keys that the replica does not bind. Replicas before version 0.4.0 do not report them.
+    /// The keys that the replica does not bind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unbound: Option<UnboundKeys>,
     /// How the report compares with the current settings.
@@ -77,22 +77,20 @@ pub struct UnboundKeys {
     pub since: u64,
     /// The keys that it has never read, starting with those of the latest edit.
     pub keys: Vec<String>,
-    /// `keys` is also complete for this many of the replica's first contexts. It is zero for replicas before version 0.8.0.
+    /// `keys` is also complete for this many of the replica's first contexts.
     #[serde(default)]
     pub complete: usize,
     /// For those of the first `keys` that look misspelled, the nearest key that it does read. A key that differs from
     /// such a key only in a number, like that of another tenant, does not count as misspelled.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nearest: BTreeMap<String, String>,
-    /// The changed keys that it has read only before the change. Replicas before version 0.5.0 do not report them.
+    /// The changed keys that it has read only before the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
-    /// The keys whose stored values an environment variable or a file overrides. Replicas before version 0.5.0 do not
-    /// report them.
+    /// The keys whose stored values an environment variable or a file overrides.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overridden: Vec<String>,
-    /// The keys that several of its contexts set, each with the path of the node that has precedence. Replicas before
-    /// version 0.5.0 do not report them.
+    /// The keys that several of its contexts set, each with the path of the node that has precedence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overriding: BTreeMap<String, String>,
     /// If `unread` and `overridden` exceed their size limit, the latest revision whose keys may be missing.
@@ -127,7 +125,7 @@ pub struct Rejection {
     /// The error message.
     pub reason: String,
     /// The keys below the prefix that have changed since `applied_revision`. The values of the others are still in use.
-    /// It is `None` if they are too many, and for replicas up to version 0.8.0.
+    /// It is `None` if they are too many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Vec<String>>,
 }

@@ -203,8 +203,8 @@ impl MissingRole {
             )
         } else if *silent > 0 {
             format!(
-                "no reachable instance is known to be {target}, but {silent} of {listed} do not publish their roles, as \
-                 versions before 0.5.0 do not; upgrade them"
+                "no reachable instance is known to be {target}, but {silent} of {listed} do not publish their roles; \
+                 register them with `App` or the starter"
             )
         } else if self.has_candidate {
             format!(

@@ -27,8 +27,6 @@ const LOSS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs, pauses, resumes and resets a job. The caller needs write access to the job's path, but does not have to run
 /// the job.
 ///
-/// Replicas of versions before 0.4.0 ignore requests and pauses.
-///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> anyhow::Result<()> {
 /// use quorate_recipes::job::{JobControl, Outcome};
@@ -223,8 +221,7 @@ impl JobControl {
     /// its last resume in the future. **Due times that ran too early then run again.** The history and a pause remain.
     ///
     /// This waits for a run in progress. It returns `false` and changes nothing unless that time is more than a minute
-    /// ahead of both the local clock and the ensemble's. Replicas notice a reset within 20 s, or before version 0.6.0
-    /// when they restart.
+    /// ahead of both the local clock and the ensemble's. Replicas notice a reset within 20 s.
     ///
     /// Call this on a machine with the right time. On the host of the ensemble's leader, both are the same clock, and
     /// if that is behind, a reset repeats runs that were on time.

@@ -1,7 +1,7 @@
 //! The children of a job's node through which operators pause the job and request runs.
 //!
-//! They are not fields of the record, because only the holder of the lock may write that, and version 0.3.0 drops the
-//! fields that it does not know. Their names are not those of contenders, and Curator sorts them last.
+//! They are not fields of the record, because only the holder of the lock may write that. Their names
+//! are not those of contenders, and Curator sorts them last.
 
 use futures_util::StreamExt;
 use jiff::Timestamp;

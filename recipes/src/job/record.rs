@@ -1,7 +1,7 @@
 //! The data of a job's node: which due times are taken, and the recent runs.
 //!
-//! Version 0.2.0 reads `due` and `begun`, and drops the fields that it does not know when it writes the node. Every
-//! newer field must therefore be optional, and an unreadable one must not invalidate the others.
+//! A record outlasts the version that has stored it, and a replica drops the fields that it does not know. Every field
+//! must therefore be optional, and an unreadable one must not hide `due` and `begun`.
 
 use std::time::{Duration, SystemTime};
 
@@ -84,14 +84,14 @@ pub(super) struct Record {
     /// When the last successful run finished, by the clock of the ensemble. It may have left `runs`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) succeeded_ms: Option<u64>,
-    /// The last due time that no replica started in time. Version 0.8.0 drops it, usually when it starts a later run.
+    /// The last due time that no replica started in time.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) missed_ms: Option<u64>,
     /// The schedule that `due` refers to.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) schedule: Option<Spec>,
     /// The schedule that `-` has replaced, which other replicas may still follow. It does not stay in `schedule`, because
-    /// a job that is off on all replicas would then be reported as overdue, also by released versions.
+    /// a job that is off on all replicas would then be reported as overdue.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub(super) suspended: Option<Spec>,
     /// The value that the last run wrote to ShedLock's node. Any other value there comes from Java.
@@ -119,8 +119,7 @@ struct StoredRun {
     error: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     requested: bool,
-    /// Versions before 0.5.0 would discard the history because of an unknown outcome, so that of a stopped run is
-    /// `cancelled`.
+    /// Versions up to 0.9.0 have stored a stopped run as `cancelled`, with this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stopped: bool,
 }
@@ -153,7 +152,7 @@ impl Record {
 
     fn from_json(data: &[u8]) -> Self {
         let mut record = Self { v: 1, ..serde_json::from_slice(data).unwrap_or_default() };
-        // Version 0.2.0 describes only its last run, in the top-level fields.
+        // A record of version 0.2.0 describes only its last run, in the top-level fields.
         if record.runs.is_empty()
             && let (Some(due), Some(by), Some(token)) = (record.due.clone(), record.by.clone(), record.token)
         {
@@ -171,7 +170,7 @@ impl Record {
                 stopped: false,
             });
         }
-        // Version 0.3.0 drops this field.
+        // A record of version 0.3.0 lacks this field.
         if record.succeeded_ms.is_none() {
             let run = record.runs.iter().find(|run| run.outcome == Outcome::Succeeded);
             record.succeeded_ms = run.and_then(|run| run.started_ms?.checked_add(run.duration_ms?));
@@ -224,7 +223,7 @@ impl Record {
     pub(super) fn has_other_schedule(&self, schedule: &Schedule) -> bool {
         match &self.schedule {
             Some(spec) => spec != schedule.spec(),
-            // Version 0.2.0 stores no schedule, but the due time of its last run reveals a change.
+            // A record of version 0.2.0 has no schedule, but the due time of its last run reveals a change.
             None => self.token.is_some() && !schedule.is_due(self.taken()),
         }
     }
@@ -262,8 +261,7 @@ impl Record {
             }
         }
         let Some(run) = self.runs.first_mut() else { return };
-        run.stopped = outcome == Outcome::Stopped;
-        run.outcome = if run.stopped { Outcome::Cancelled } else { outcome };
+        run.outcome = outcome;
         run.duration_ms = duration.and_then(|duration| duration.as_millis().try_into().ok());
         run.error = error.map(|error| {
             let fits = |(at, c): &(usize, char)| at + c.len_utf8() <= ERROR_BYTES_MAX;
@@ -365,6 +363,14 @@ mod tests {
             assert!(!record.has_other_schedule(&Schedule::cron("0 3 * * *", "UTC").unwrap()));
             assert!(record.has_other_schedule(&Schedule::cron("0 4 * * *", "UTC").unwrap()));
         }
+    }
+
+    #[test]
+    fn stopped_run_of_version_0_9_keeps_its_outcome() {
+        let run = format!(r#"{{"due":"{DUE}","by":"a","token":7,"outcome":"cancelled","stopped":true}}"#);
+        let record = Record::from_json(format!(r#"{{"v":1,"runs":[{run}]}}"#).as_bytes());
+
+        assert_eq!(Record::from_json(&record.to_json()).history()[0].outcome, Outcome::Stopped);
     }
 
     #[test]

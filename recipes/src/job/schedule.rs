@@ -54,7 +54,7 @@ impl Schedule {
         let rule = match (spring, crontab) {
             _ if fields == ["-"] => Rule::Disabled,
             (Some(Ok(cron)), _) => Rule::Spring(cron, zone),
-            // Includes six-field expressions that Spring rejects and version 0.2.0 accepts, such as `5#L`.
+            // Includes six-field expressions that Spring rejects, such as `5#L`.
             (_, Ok(cron)) => Rule::Crontab(Box::new(cron), zone),
             (Some(Err(reason)), Err(_)) => return Err(invalid(reason)),
             (None, Err(error)) => {

@@ -39,6 +39,16 @@
 //! The lock is not reentrant: a holder that requests it again waits for itself. Use [`LockGuard::share`] to hold it
 //! from several tasks.
 //!
+//! # Bounded waits
+//!
+//! A wait with a time limit can fail because the lock is busy, or because of an outage, in which it may be free.
+//!
+//! | Wait | Duration if the client is connected and gets no reply | Result if the lock is busy | Result in an outage |
+//! |---|---|---|---|
+//! | [`Locks::wait`] | At least 3 s | [`LockError::Busy`] | [`LockError::Unavailable`] |
+//! | [`Lock::try_for`] | At least 7 s | `None` | [`Error::Client`](crate::Error::Client) with [`quorate::Error::Timeout`] |
+//! | [`Lock::timeout`] | As given | [`Error::Timeout`](crate::Error::Timeout) | [`Error::Timeout`](crate::Error::Timeout) with `is_outage` |
+//!
 //! # Losing the lock
 //!
 //! The lock survives lost connections and member failures, but is lost with the client's session. The client's
@@ -135,7 +145,7 @@ use crate::{
 /// | Hold the lock from several tasks | `guard.share()`, which returns a cloneable guard |
 /// | Ask the holder to release | `mutex.revoke(&holder).await`; the holder awaits `guard.revocation_requested()` |
 ///
-/// Acquiring or releasing a free lock takes one round trip and one commit, even for a new path (from feature level 7).
+/// Acquiring or releasing a free lock takes one round trip and one commit, even for a new path.
 ///
 /// A wait without a time limit whose future is not polled, as in a buffered stream, keeps its position, and then the
 /// lock.
@@ -172,8 +182,7 @@ impl Mutex {
 
     /// Acquires the lock if it has no holder and no waiters, and returns `None` otherwise.
     ///
-    /// To poll a lock, reuse the `Mutex`. After a failed attempt, it writes nothing until the lock is free. Below
-    /// feature level 7, the first attempt can briefly join the queue of a lock that is held.
+    /// To poll a lock, reuse the `Mutex`. After a failed attempt, it writes nothing until the lock is free.
     ///
     /// # Errors
     ///

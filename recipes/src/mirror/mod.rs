@@ -199,8 +199,9 @@ impl Mirror {
     }
 
     /// Waits until the mirror has settled for the first time, or has started offline. Fails immediately on a
-    /// permanent error, and on other errors when the client's retry policy is exhausted. A client that a member rejects
-    /// does not start offline, and one that does not trust the member's certificate does not start empty.
+    /// permanent error, and on other errors when the client's retry policy is exhausted. A client that a member rejects,
+    /// or whose servers are too old, does not start offline. One that does not trust the member's certificate does not
+    /// start empty.
     pub(crate) async fn fill(&mut self) -> quorate::Result<()> {
         check_process(&self.subtrees.client)?;
         let client = self.subtrees.client.clone();
@@ -218,6 +219,7 @@ impl Mirror {
             Some(
                 rejected @ (Error::NotPermitted { .. }
                 | Error::AuthFailed
+                | Error::Refused { .. }
                 | Error::Tls { problem: TlsProblem::Wanted | TlsProblem::Refused, .. }),
             ) => return Err(rejected),
             Some(

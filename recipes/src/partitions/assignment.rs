@@ -2,9 +2,9 @@
 //!
 //! The next assignment is derived from the previous one, so only the partitions that have to move do.
 //!
-//! Replicas of version 0.3.0 rewrite an assignment unless it lists every member, gives each partition to one that
-//! offers it, and no partition could move to a replica that has at least two fewer. Every result must meet that rule,
-//! or the versions would overwrite each other forever.
+//! Every result lists every member, gives each partition to one that offers it, and leaves none that could move to a
+//! replica with at least two fewer. Replicas of different versions must accept each other's results, or they would
+//! overwrite them forever.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -163,7 +163,7 @@ mod tests {
         assert!(next["java"].is_empty() && !next.contains_key("gone"));
     }
 
-    /// Asserts that neither this version nor 0.3.0 would rewrite the assignment.
+    /// Asserts that the assignment is balanced, and that no replica would rewrite it.
     fn assert_is_stable(assignment: &ByReplica, offered: &ByReplica) {
         assert_eq!(&rebalance(assignment, offered), assignment);
         assert!(assignment.keys().eq(offered.keys()));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn version_0_3_0_accepts_the_result_for_any_previous_assignment() {
+    fn result_is_stable_for_any_previous_assignment() {
         for seed in 0..500 {
             let mut random = fastrand::Rng::with_seed(seed);
             let count = random.usize(1..200);

@@ -2,7 +2,7 @@
 //!
 //! A crashed process remains a member until its session expires, so a replica in a crash loop would otherwise take
 //! another share with each start. Each member has an empty probe node. A starting replica writes to it, and the member
-//! responds by emptying it again. Members of version 0.3.0 have no such node, and delay no start.
+//! responds by emptying it again.
 
 use futures_util::{StreamExt, future::join_all};
 use quorate::{

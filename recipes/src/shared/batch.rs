@@ -86,7 +86,7 @@ impl Batcher {
             }
             let read_after = self.table.lock().last_id;
             let traceparent = first_traceparent(&self.table.lock().pending);
-            match traced(traceparent, self.value.read_for_update()).await {
+            match traced(traceparent, self.value.read()).await {
                 Ok(node) => self.attempt(node, read_after).await,
                 // Each caller has its own timeout.
                 Err(quorate::Error::Timeout { .. }) => {}

@@ -23,8 +23,7 @@
 //!
 //! **Guarantees.** An update reads the node, and writes it only if it is unchanged; otherwise it starts again.
 //! An update that returns `Ok` was applied exactly once, even across lost connections. One that returns an error was not
-//! applied, unless [`Error::is_unknown_outcome`](crate::Error::is_unknown_outcome) is true. Below feature level 9, do not
-//! delete the node while it is in use: an update then compares only the version, which starts again at zero in a new node.
+//! applied, unless [`Error::is_unknown_outcome`](crate::Error::is_unknown_outcome) is true.
 //!
 //! During an outage, an update waits until the client's request timeout, and then fails.
 

@@ -68,13 +68,12 @@ const MIGRATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// |---|---|
 /// | `http_server_request_duration_seconds` | `http_request_method`, `http_route` (the template), `http_response_status_code`, `url_scheme` |
 /// | `http_client_request_duration_seconds` | `http_request_method`, `server_address`, `server_port`, `http_response_status_code` |
-/// | `rpc_server_call_duration_seconds` | `rpc_system_name`, `rpc_method`, `rpc_status_code`, and the deprecated `rpc_response_status_code`, `rpc_service` and `rpc_grpc_status_code` |
+/// | `rpc_server_call_duration_seconds` | `rpc_system_name`, `rpc_method`, `rpc_status_code` |
 ///
 /// With the `otlp` feature, these histograms include the buckets that OpenTelemetry advises. A server error also has
-/// `error_type`. An unknown route, method or service is `_OTHER`, and so is a gRPC method until its handler has
+/// `error_type`. An unknown route or method is `_OTHER`, and so is a gRPC method until its handler has
 /// responded once. If the caller disconnects, the status is 499, or `CANCELLED` for gRPC. A request is measured and
-/// traced until its response headers, so a later failure of a stream is not counted. The span of a gRPC request has
-/// the deprecated attributes too, including `rpc.system`.
+/// traced until its response headers, so a later failure of a stream is not counted.
 ///
 /// A call with the client of `boot.http` is measured once, including its retries, unless it is cancelled. Its address
 /// and port are those of its URL, such as `stock` and 80, not those of an instance. If it fails, `error_type` is the

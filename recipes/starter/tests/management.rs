@@ -194,7 +194,7 @@ async fn http_calls_are_measured_by_service_and_outcome() {
         let series = format!(r#"http_client_request_duration_seconds_count{{{labels},server_port="80"}} 1"#);
         assert!(text.contains(&series), "no {series} in {text}");
     }
-    // The conventions advise the first five, and 0.5.0 had the others.
+    // The conventions advise the first five, and the others are those of every duration.
     for bucket in ["0.075", "0.75", "2.5", "7.5", "10", "0.0005", "3600"] {
         assert!(text.contains(&format!(r#"server_port="80",le="{bucket}"}}"#)), "no {bucket} in {text}");
     }

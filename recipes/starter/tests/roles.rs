@@ -289,13 +289,16 @@ async fn key_stays_with_its_instance_until_that_one_is_gone() {
 
 #[quorate_testkit::test]
 async fn error_names_the_role_and_the_replicas_that_cannot_publish_it() {
-    let old = Instance::builder("orders").id("old").address("127.0.0.1").port(1).build().unwrap();
-    let caller = caller(&ServiceView::fixed("orders", [old]));
+    let silent = Instance::builder("orders").id("silent").address("127.0.0.1").port(1).build().unwrap();
+    let caller = caller(&ServiceView::fixed("orders", [silent]));
 
     let request = caller.post("http://orders/").timeout(Duration::from_millis(100)).to(Target::leader("relay"));
     let error = describe(request.send().await.unwrap_err());
 
-    assert!(error.contains(r#"the leader of "relay""#) && error.contains("versions before 0.5.0"), "{error}");
+    assert!(
+        error.contains(r#"the leader of "relay""#) && error.contains("1 of 1 do not publish their roles"),
+        "{error}"
+    );
 }
 
 #[quorate_testkit::test]

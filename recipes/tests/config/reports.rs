@@ -165,7 +165,6 @@ async fn a_rejection_that_lists_no_keys_covers_its_prefix() {
     let revision = edit.set("pool.max", 0).commit().await.unwrap();
 
     let report = rejecting(&client, revision).await;
-    // Earlier versions write the same report.
     assert!(serde_json::json!(report.rejected[0]).get("keys").is_none(), "{report:?}");
     assert_eq!(state(&report, "orders", "pool.max"), "1 rejected");
     assert_eq!(state(&report, "orders", "pool.hosts[7]"), "1 rejected");

@@ -194,7 +194,6 @@ async fn a_job_that_is_switched_on_by_a_live_change_does_not_catch_up() {
     assert_eq!((replica.stop().await, last_missed(&client, "/job").await), (0, None));
 }
 
-/// Version 0.8.0 ignores the fields that it does not know, so it reads any record whose other fields are its own.
 #[quorate_testkit::test]
 async fn the_record_of_version_0_8_only_gains_fields() {
     let ensemble = patient_ensemble().await;

@@ -387,8 +387,7 @@ async fn a_run_that_stops_when_asked_is_recorded_as_stopped_and_retried_until_do
     let history = job.history().await.unwrap();
     assert_eq!(outcomes(&history), [Outcome::Succeeded, Outcome::Stopped]);
     assert_eq!(history[1].error.as_deref(), Some("the replica was shutting down or not ready"));
-    // Version 0.4.0 must know the stored outcome.
-    until_record(&client, "/job", |record| record["runs"][1]["outcome"] == "cancelled").await;
+    until_record(&client, "/job", |record| record["runs"][1]["outcome"] == "stopped").await;
 }
 
 #[quorate_testkit::test]

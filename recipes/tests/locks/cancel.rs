@@ -11,9 +11,7 @@ use quorate_recipes::{Election, Mutex, RwLock, Semaphore, lock::Lock, lock_all};
 use quorate_sidecar::testing::TestEnsemble;
 use tokio::{runtime::Handle, sync::mpsc};
 
-use super::support::{
-    assert_queue_is_empty, builder, children, client, ensemble_at_level, entries, in_time, patient_ensemble,
-};
+use super::support::{assert_queue_is_empty, builder, children, client, entries, in_time, patient_ensemble};
 
 const PATH: &str = "/locks/dropped";
 
@@ -43,94 +41,86 @@ async fn same_thread_client(ensemble: &TestEnsemble) -> Client {
 
 #[quorate_testkit::test]
 async fn a_lock_that_is_dropped_at_any_await_point_leaves_no_node() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = same_thread_client(&ensemble).await;
-        let mutex = Mutex::new(&client, PATH).unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = same_thread_client(&ensemble).await;
+    let mutex = Mutex::new(&client, PATH).unwrap();
 
-        for times in 0.. {
-            let granted = in_time(polled_at_most(times, mutex.lock().into_future())).await;
-            let is_granted = granted.is_some();
-            drop(granted);
-            assert_queue_is_empty(&client, PATH).await;
-            if is_granted {
-                assert!(times > 1, "expected more than {times} await points");
-                break;
-            }
+    for times in 0.. {
+        let granted = in_time(polled_at_most(times, mutex.lock().into_future())).await;
+        let is_granted = granted.is_some();
+        drop(granted);
+        assert_queue_is_empty(&client, PATH).await;
+        if is_granted {
+            assert!(times > 1, "expected more than {times} await points");
+            break;
         }
     }
 }
 
 #[quorate_testkit::test]
 async fn a_waiter_that_is_dropped_at_any_await_point_leaves_no_node() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let holder = client(&ensemble).await;
-        let waiter = client(&ensemble).await;
-        let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
-        let mutex = Mutex::new(&waiter, PATH).unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let holder = client(&ensemble).await;
+    let waiter = client(&ensemble).await;
+    let guard = Mutex::new(&holder, PATH).unwrap().lock().await.unwrap();
+    let mutex = Mutex::new(&waiter, PATH).unwrap();
 
-        for times in 0.. {
-            let (tell, mut told) = mpsc::channel(64);
-            let lock = mutex.lock().on_event(move |event| tell.try_send(event).unwrap());
-            let at_rest = async {
-                told.recv().await.unwrap();
-                // The session answers in order, so the waiter's requests have completed when this sync returns.
-                waiter.sync(PATH).await.unwrap();
-            };
-            let is_at_rest = tokio::select! {
-                biased;
-                granted = polled_at_most(times, lock.into_future()) => {
-                    assert!(granted.is_none(), "another client holds the lock");
-                    false
-                }
-                () = at_rest => true,
-            };
-            in_time(waiter.janitor().idle()).await;
-            assert_eq!(entries(&holder, PATH).await.len(), 1, "dropped after {times} polls");
-            if is_at_rest {
-                assert!(times > 1, "expected more than {times} await points");
-                break;
+    for times in 0.. {
+        let (tell, mut told) = mpsc::channel(64);
+        let lock = mutex.lock().on_event(move |event| tell.try_send(event).unwrap());
+        let at_rest = async {
+            told.recv().await.unwrap();
+            // The session answers in order, so the waiter's requests have completed when this sync returns.
+            waiter.sync(PATH).await.unwrap();
+        };
+        let is_at_rest = tokio::select! {
+            biased;
+            granted = polled_at_most(times, lock.into_future()) => {
+                assert!(granted.is_none(), "another client holds the lock");
+                false
             }
+            () = at_rest => true,
+        };
+        in_time(waiter.janitor().idle()).await;
+        assert_eq!(entries(&holder, PATH).await.len(), 1, "dropped after {times} polls");
+        if is_at_rest {
+            assert!(times > 1, "expected more than {times} await points");
+            break;
         }
-        assert!(guard.is_held());
     }
+    assert!(guard.is_held());
 }
 
 #[quorate_testkit::test]
 async fn try_lock_dropped_at_any_await_point_leaves_no_node() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let mutex = Mutex::new(&client, PATH).unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mutex = Mutex::new(&client, PATH).unwrap();
 
-        for times in 0.. {
-            let tried = in_time(polled_at_most(times, mutex.try_lock())).await;
-            let is_granted = tried.is_some();
-            drop(tried);
-            assert_queue_is_empty(&client, PATH).await;
-            if is_granted {
-                break;
-            }
+    for times in 0.. {
+        let tried = in_time(polled_at_most(times, mutex.try_lock())).await;
+        let is_granted = tried.is_some();
+        drop(tried);
+        assert_queue_is_empty(&client, PATH).await;
+        if is_granted {
+            break;
         }
     }
 }
 
 #[quorate_testkit::test]
 async fn release_dropped_at_any_await_point_still_releases() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let mutex = Mutex::new(&client, PATH).unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mutex = Mutex::new(&client, PATH).unwrap();
 
-        for times in 0.. {
-            let guard = in_time(mutex.lock().into_future()).await.unwrap();
-            let released = in_time(polled_at_most(times, guard.release())).await;
-            assert_queue_is_empty(&client, PATH).await;
-            if let Some(released) = released {
-                released.unwrap();
-                break;
-            }
+    for times in 0.. {
+        let guard = in_time(mutex.lock().into_future()).await.unwrap();
+        let released = in_time(polled_at_most(times, guard.release())).await;
+        assert_queue_is_empty(&client, PATH).await;
+        if let Some(released) = released {
+            released.unwrap();
+            break;
         }
     }
 }

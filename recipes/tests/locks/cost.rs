@@ -11,7 +11,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::support::{builder, children, client, ensemble_at_level, eventually, in_time, patient_ensemble};
+use super::support::{builder, children, client, eventually, in_time, patient_ensemble};
 
 /// Returns the result of `work`, and the number of log entries that were committed meanwhile.
 async fn commits<T>(client: &Client, work: impl Future<Output = T>) -> (T, u64) {
@@ -50,47 +50,32 @@ async fn an_uncontended_lock_takes_one_commit_whether_or_not_its_key_exists() {
 
 #[quorate_testkit::test]
 async fn polling_a_held_lock_writes_nothing_after_the_first_attempt() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let guard = Mutex::new(&client, "/locks/polled").unwrap().lock().await.unwrap();
-        let poller = Mutex::new(&client, "/locks/polled").unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let guard = Mutex::new(&client, "/locks/polled").unwrap().lock().await.unwrap();
+    let poller = Mutex::new(&client, "/locks/polled").unwrap();
 
-        assert!(poller.try_lock().await.unwrap().is_none());
-        assert_eq!(children(&client, "/locks/polled").await.len(), 2);
-        let (tried, count) = commits(&client, poller.try_lock()).await;
-        assert_eq!((tried.unwrap().is_none(), count), (true, 0));
+    assert!(poller.try_lock().await.unwrap().is_none());
+    assert_eq!(children(&client, "/locks/polled").await.len(), 2);
+    let (tried, count) = commits(&client, poller.try_lock()).await;
+    assert_eq!((tried.unwrap().is_none(), count), (true, 0));
 
-        guard.release().await.unwrap();
-        assert!(poller.try_lock().await.unwrap().is_some());
-    }
-}
-
-#[quorate_testkit::test]
-async fn a_marker_that_was_left_behind_does_not_fail_try_lock() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        client.create("/locks/a/_c_try__lock__9999999999").ephemeral().parents().await.unwrap();
-
-        assert!(Mutex::new(&client, "/locks/a").unwrap().try_lock().await.unwrap().is_some());
-    }
+    guard.release().await.unwrap();
+    assert!(poller.try_lock().await.unwrap().is_some());
 }
 
 #[quorate_testkit::test]
 async fn a_client_that_may_not_create_the_key_locks_an_existing_one() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let admin = builder(&ensemble).auth("digest", "admin:secret").connect().await.unwrap();
-        admin.create("/locks").acl([Acl::digest(Permissions::ALL, "admin", "secret")]).await.unwrap();
-        admin.create("/locks/granted").await.unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let admin = builder(&ensemble).auth("digest", "admin:secret").connect().await.unwrap();
+    admin.create("/locks").acl([Acl::digest(Permissions::ALL, "admin", "secret")]).await.unwrap();
+    admin.create("/locks/granted").await.unwrap();
 
-        Mutex::new(&client, "/locks/granted").unwrap().lock().await.unwrap().release().await.unwrap();
+    Mutex::new(&client, "/locks/granted").unwrap().lock().await.unwrap().release().await.unwrap();
 
-        let denied = Mutex::new(&client, "/locks/other").unwrap().lock().await;
-        assert!(matches!(denied, Err(quorate_recipes::Error::Client(quorate::Error::NoAuth { .. }))), "{denied:?}");
-    }
+    let denied = Mutex::new(&client, "/locks/other").unwrap().lock().await;
+    assert!(matches!(denied, Err(quorate_recipes::Error::Client(quorate::Error::NoAuth { .. }))), "{denied:?}");
 }
 
 /// The periodic sweep does not run during this test.

@@ -1,7 +1,5 @@
 //! Elections have one leader, observers see who it is, and leader code runs only during its term.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -66,9 +64,10 @@ fn run(election: &Election) -> Running {
             async move {
                 tell.send(lease.token()).await.unwrap();
                 lease.cancellation().cancelled().await;
+                anyhow::Ok(())
             }
         };
-        election.run(stop, lead).await
+        election.try_run(stop, lead).await
     });
     Running { terms, shutdown, run }
 }
@@ -295,9 +294,10 @@ async fn each_session_expiry_elects_a_leader_with_a_higher_token() {
                 async move {
                     tell.send((number, lease.token())).await.unwrap();
                     lease.cancellation().cancelled().await;
+                    anyhow::Ok(())
                 }
             };
-            election.run(stop, lead).await
+            election.try_run(stop, lead).await
         }));
     }
 
@@ -339,12 +339,15 @@ async fn leader_code_that_panics_resigns_and_leads_again_later() {
             let tell = tell.clone();
             async move {
                 tell.send(lease.token()).await.unwrap();
-                let Some(begun) = first_term else { return lease.cancellation().cancelled().await };
-                begun.await.unwrap();
-                panic!("leader code has a bug");
+                if let Some(begun) = first_term {
+                    begun.await.unwrap();
+                    panic!("leader code has a bug");
+                }
+                lease.cancellation().cancelled().await;
+                anyhow::Ok(())
             }
         };
-        election.run(stop, lead).await
+        election.try_run(stop, lead).await
     });
     let first = in_time(terms.recv()).await.unwrap();
     let campaign = queued(&other).await;
@@ -370,11 +373,11 @@ async fn leader_closure_that_panics_resigns_even_if_it_stored_its_guard() {
     let stop = shutdown.clone();
     let keep = kept.clone();
     let running = tokio::spawn(async move {
-        let lead = |lease: Leadership| -> std::future::Ready<()> {
+        let lead = |lease: Leadership| -> std::future::Ready<anyhow::Result<()>> {
             keep.lock().unwrap().push(lease);
             panic!("leader code has a bug");
         };
-        election.run(stop, lead).await
+        election.try_run(stop, lead).await
     });
     eventually("the candidate has led", async || !kept.lock().unwrap().is_empty()).await;
 
@@ -399,9 +402,10 @@ async fn leadership_is_kept_until_blocked_leader_code_returns() {
             async move {
                 begun.try_send(()).unwrap();
                 may_end.unwrap().recv().unwrap_err();
+                anyhow::Ok(())
             }
         };
-        election.run(CancellationToken::new(), lead).await
+        election.try_run(CancellationToken::new(), lead).await
     });
     in_time(begins.recv()).await.unwrap();
 
@@ -437,9 +441,10 @@ async fn leader_code_is_dropped_when_the_leadership_is_lost() {
                 let _on_drop = OnDrop(tell);
                 // The leader code ignores cancellation.
                 std::future::pending::<()>().await;
+                anyhow::Ok(())
             }
         };
-        election.run(stop, lead).await
+        election.try_run(stop, lead).await
     });
     assert_eq!(in_time(told.recv()).await, Some("leads"));
 
@@ -476,9 +481,10 @@ async fn leadership_is_kept_until_cancelled_leader_code_returns() {
                     lease.cancellation().cancelled().await;
                     // Cleanup code can still use the leadership.
                     tell.send(lease.verify().await.is_ok()).await.unwrap();
+                    anyhow::Ok(())
                 }
             };
-            election.run(stop, lead).await
+            election.try_run(stop, lead).await
         }
     });
     assert_eq!(in_time(told.recv()).await, Some(true));
@@ -565,9 +571,10 @@ async fn blocked_leader_code_does_not_prevent_another_candidate_from_leading() {
                 let _ = blocked.lock().unwrap().recv();
                 blocking.store(false, Ordering::SeqCst);
                 lease.cancellation().cancelled().await;
+                anyhow::Ok(())
             }
         };
-        election.run(stop, lead).await
+        election.try_run(stop, lead).await
     });
     let first = in_time(terms.recv()).await.unwrap();
 
@@ -597,7 +604,7 @@ async fn campaign_reports_a_permanent_error() {
     owner.create(PATH).acl(readable).await.unwrap();
     let election = candidate(&other, "a");
 
-    let run = in_time(election.run(CancellationToken::new(), |_| async {})).await;
+    let run = in_time(election.try_run(CancellationToken::new(), |_| async { anyhow::Ok(()) })).await;
 
     assert!(matches!(run, Err(Error::Client(quorate::Error::NoAuth { .. }))), "{run:?}");
     assert!(matches!(&*election.watch_state().borrow(), CandidateState::Failed { .. }));
@@ -616,7 +623,7 @@ fn candidates_run_in_a_runtime_without_timers() {
     // Run two terms, which exercises the pause between terms and the grace period at shutdown.
     let shutdown = CancellationToken::new();
     let mut terms = 0;
-    let ran = bare.block_on(candidate(&client, "ada").run(shutdown.clone(), |_| {
+    let ran = bare.block_on(candidate(&client, "ada").try_run(shutdown.clone(), |_| {
         terms += 1;
         let last = (terms == 2).then(|| shutdown.clone());
         async move {
@@ -624,6 +631,7 @@ fn candidates_run_in_a_runtime_without_timers() {
                 shutdown.cancel();
                 std::future::pending::<()>().await;
             }
+            anyhow::Ok(())
         }
     }));
 

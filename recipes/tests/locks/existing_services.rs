@@ -23,7 +23,6 @@ fn locks(client: &Client) -> Locks {
 }
 
 #[quorate_testkit::test]
-#[expect(deprecated, reason = "released programs call `is_busy`")]
 async fn every_wait_distinguishes_an_outage_from_another_holder() {
     let down = Client::builder(format!("http://127.0.0.1:{}", free_port())).build().unwrap();
     let mutex = locks(&down).mutex(1);
@@ -34,8 +33,11 @@ async fn every_wait_distinguishes_an_outage_from_another_holder() {
         Semaphore::new(&down, mutex.path(), 1).unwrap().acquire(1).timeout(SHORT).await.unwrap_err(),
         Election::builder(&down, mutex.path()).build().unwrap().enter().timeout(SHORT).await.unwrap_err(),
     ] {
-        assert!(matches!(&error, Error::Timeout { path, after: SHORT } if path == mutex.path()), "{error:?}");
-        assert!(!error.is_busy() && error.to_string().contains("ensemble is unavailable"), "{error}");
+        assert!(
+            matches!(&error, Error::Timeout { path, after: SHORT, is_outage: true, .. } if path == mutex.path()),
+            "{error:?}"
+        );
+        assert!(error.to_string().contains("ensemble is unavailable"), "{error}");
     }
     let (tried, zero) = tokio::join!(mutex.try_lock(), mutex.lock().timeout(Duration::ZERO));
     for error in [tried.unwrap_err(), zero.unwrap_err()] {
@@ -45,7 +47,8 @@ async fn every_wait_distinguishes_an_outage_from_another_holder() {
     let ensemble = patient_ensemble(1).await;
     let mutex = locks(&client(&ensemble).await).mutex(1);
     let _holder = mutex.lock().await.unwrap();
-    eventually("a busy lock", async || mutex.lock().timeout(SHORT).await.unwrap_err().is_busy()).await;
+    let is_busy = async || matches!(mutex.lock().timeout(SHORT).await, Err(Error::Timeout { is_outage: false, .. }));
+    eventually("a busy lock", is_busy).await;
 }
 
 #[quorate_testkit::test]

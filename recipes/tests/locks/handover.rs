@@ -9,8 +9,7 @@ use quorate_sidecar::testing::TestEnsemble;
 use tokio::sync::oneshot;
 
 use super::support::{
-    PATIENCE, Waiter, assert_queue_is_empty, children, client, ensemble_at_level, entries, eventually, in_time,
-    patient_ensemble, reaches,
+    PATIENCE, Waiter, assert_queue_is_empty, children, client, entries, eventually, in_time, patient_ensemble, reaches,
 };
 
 const PATH: &str = "/locks/key";
@@ -249,20 +248,18 @@ async fn rejected_release_is_retried_and_lets_nobody_past_the_successor() {
 /// The client sends nothing while its member is down, so both requests are cancelled in the outbox.
 #[quorate_testkit::test]
 async fn only_a_release_is_sent_after_its_caller_has_cancelled() {
-    for level in [6, 7] {
-        let mut ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        client.create("/door-lock-1").await.unwrap();
-        let guard = hold(&client).await;
-        let node = guard.path().to_owned();
-        ensemble.kill(1);
-        reaches(&mut guard.watch_state(), |state| matches!(state, HoldState::Suspended { .. })).await;
+    let mut ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    client.create("/door-lock-1").await.unwrap();
+    let guard = hold(&client).await;
+    let node = guard.path().to_owned();
+    ensemble.kill(1);
+    reaches(&mut guard.watch_state(), |state| matches!(state, HoldState::Suspended { .. })).await;
 
-        assert!(client.txn().delete("/door-lock-1").commit().now_or_never().is_none());
-        assert!(quorate::internal::leave(&client, std::slice::from_ref(&node)).now_or_never().is_none());
+    assert!(client.txn().delete("/door-lock-1").commit().now_or_never().is_none());
+    assert!(quorate::internal::leave(&client, &node).now_or_never().is_none());
 
-        ensemble.restart(1).await.unwrap();
-        assert!(client.exists("/door-lock-1").linearizable().await.unwrap().is_some(), "level {level}");
-        assert!(client.exists(&node).await.unwrap().is_none(), "level {level}");
-    }
+    ensemble.restart(1).await.unwrap();
+    assert!(client.exists("/door-lock-1").linearizable().await.unwrap().is_some());
+    assert!(client.exists(&node).await.unwrap().is_none());
 }

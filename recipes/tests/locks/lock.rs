@@ -6,32 +6,28 @@ use quorate::{Acl, CreateMode, Permissions};
 use quorate_recipes::{Error, HoldState, Mutex, lock::WaitEvent};
 use tokio_util::sync::CancellationToken;
 
-use super::support::{
-    Waiter, assert_queue_is_empty, builder, client, ensemble_at_level, entries, in_time, patient_ensemble,
-};
+use super::support::{Waiter, assert_queue_is_empty, builder, client, entries, in_time, patient_ensemble};
 
 const PATH: &str = "/locks/orders/42";
 
 #[quorate_testkit::test]
 async fn holder_node_has_curators_layout() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let mutex = Mutex::new(&client, PATH).unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mutex = Mutex::new(&client, PATH).unwrap();
 
-        let guard = mutex.lock().data("10.0.0.7").await.unwrap();
+    let guard = mutex.lock().data("10.0.0.7").await.unwrap();
 
-        let name = guard.path().strip_prefix("/locks/orders/42/").unwrap();
-        let id = name.strip_prefix("_c_").and_then(|rest| rest.strip_suffix("-lock-0000000000")).unwrap();
-        assert_eq!(uuid::Uuid::parse_str(id).unwrap().to_string(), id);
-        let node = client.get(guard.path()).await.unwrap();
-        assert_eq!(node.data, "10.0.0.7");
-        assert_eq!(node.stat.ephemeral_owner, Some(guard.session().id()));
-        assert_eq!(node.stat.czxid, guard.token().get());
-        // The parent is not ephemeral. Its children are the holder's node and the marker node for kazoo.
-        let parent = client.exists(PATH).await.unwrap().unwrap();
-        assert_eq!((parent.ephemeral_owner, parent.num_children), (None, 2));
-    }
+    let name = guard.path().strip_prefix("/locks/orders/42/").unwrap();
+    let id = name.strip_prefix("_c_").and_then(|rest| rest.strip_suffix("-lock-0000000000")).unwrap();
+    assert_eq!(uuid::Uuid::parse_str(id).unwrap().to_string(), id);
+    let node = client.get(guard.path()).await.unwrap();
+    assert_eq!(node.data, "10.0.0.7");
+    assert_eq!(node.stat.ephemeral_owner, Some(guard.session().id()));
+    assert_eq!(node.stat.czxid, guard.token().get());
+    // The parent is not ephemeral. Its children are the holder's node and the marker node for kazoo.
+    let parent = client.exists(PATH).await.unwrap().unwrap();
+    assert_eq!((parent.ephemeral_owner, parent.num_children), (None, 2));
 }
 
 #[quorate_testkit::test]
@@ -151,48 +147,44 @@ async fn try_lock_acquires_a_free_lock_and_does_not_queue_for_a_held_one() {
 
 #[quorate_testkit::test]
 async fn concurrent_try_locks_have_one_winner_and_leave_no_other_nodes() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let mutex = Mutex::new(&client, PATH).unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mutex = Mutex::new(&client, PATH).unwrap();
 
-        let tries = (0..16).map(|_| {
-            let mutex = mutex.clone();
-            tokio::spawn(async move { mutex.try_lock().await.unwrap() })
-        });
-        let mut guards = Vec::new();
-        for tried in tries.collect::<Vec<_>>() {
-            guards.extend(in_time(tried).await.unwrap());
-        }
-
-        assert_eq!(guards.len(), 1, "level {level}");
-        assert_eq!(entries(&client, PATH).await.len(), 1, "level {level}");
+    let tries = (0..16).map(|_| {
+        let mutex = mutex.clone();
+        tokio::spawn(async move { mutex.try_lock().await.unwrap() })
+    });
+    let mut guards = Vec::new();
+    for tried in tries.collect::<Vec<_>>() {
+        guards.extend(in_time(tried).await.unwrap());
     }
+
+    assert_eq!(guards.len(), 1);
+    assert_eq!(entries(&client, PATH).await.len(), 1);
 }
 
 #[quorate_testkit::test]
 async fn timed_out_or_cancelled_waiter_leaves_the_queue() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let mutex = Mutex::new(&client, PATH).unwrap();
-        let guard = mutex.lock().await.unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let mutex = Mutex::new(&client, PATH).unwrap();
+    let guard = mutex.lock().await.unwrap();
 
-        let late = mutex.lock().timeout(Duration::from_millis(30)).await;
-        assert!(matches!(late, Err(Error::Timeout { path, .. }) if path == PATH));
+    let late = mutex.lock().timeout(Duration::from_millis(30)).await;
+    assert!(matches!(late, Err(Error::Timeout { path, .. }) if path == PATH));
 
-        let token = CancellationToken::new();
-        let cancel = token.clone();
-        let lock = mutex.lock().cancel_on(&token).on_position(move |_| cancel.cancel());
-        assert!(matches!(in_time(lock.into_future()).await, Err(Error::Cancelled { .. })));
-        let already = mutex.lock().cancel_on(&token).await;
-        assert!(matches!(already, Err(Error::Cancelled { .. })));
+    let token = CancellationToken::new();
+    let cancel = token.clone();
+    let lock = mutex.lock().cancel_on(&token).on_position(move |_| cancel.cancel());
+    assert!(matches!(in_time(lock.into_future()).await, Err(Error::Cancelled { .. })));
+    let already = mutex.lock().cancel_on(&token).await;
+    assert!(matches!(already, Err(Error::Cancelled { .. })));
 
-        in_time(client.janitor().idle()).await;
-        let left = entries(&client, PATH).await;
-        assert_eq!(left.len(), 1);
-        assert!(guard.path().ends_with(&left[0]));
-    }
+    in_time(client.janitor().idle()).await;
+    let left = entries(&client, PATH).await;
+    assert_eq!(left.len(), 1);
+    assert!(guard.path().ends_with(&left[0]));
 }
 
 #[quorate_testkit::test]
@@ -327,15 +319,13 @@ async fn more_waiters_than_cleanup_slots_do_not_deadlock() {
 
 #[quorate_testkit::test]
 async fn lock_works_in_a_namespace_that_does_not_exist_yet() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let outside = client(&ensemble).await;
-        let inside = builder(&ensemble).namespace("teams/orders").connect().await.unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let outside = client(&ensemble).await;
+    let inside = builder(&ensemble).namespace("teams/orders").connect().await.unwrap();
 
-        let guard = Mutex::new(&inside, PATH).unwrap().lock().await.unwrap();
+    let guard = Mutex::new(&inside, PATH).unwrap().lock().await.unwrap();
 
-        assert!(Mutex::new(&outside, format!("/teams/orders{PATH}")).unwrap().try_lock().await.unwrap().is_none());
-        guard.release().await.unwrap();
-        assert_queue_is_empty(&inside, PATH).await;
-    }
+    assert!(Mutex::new(&outside, format!("/teams/orders{PATH}")).unwrap().try_lock().await.unwrap().is_none());
+    guard.release().await.unwrap();
+    assert_queue_is_empty(&inside, PATH).await;
 }

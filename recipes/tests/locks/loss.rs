@@ -13,8 +13,8 @@ use quorate_recipes::{Error, HoldState, Mutex, lock::WaitEvent};
 use quorate_sidecar::testing::TestEnsemble;
 
 use super::support::{
-    PATIENCE, Waiter, builder, client, ensemble_at_level, entries, eventually, expire, in_time, member_of,
-    patient_ensemble, reaches, reconnected,
+    PATIENCE, Waiter, builder, client, entries, eventually, expire, in_time, member_of, patient_ensemble, reaches,
+    reconnected,
 };
 
 const PATH: &str = "/locks/lost";
@@ -56,20 +56,18 @@ async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
 
 #[quorate_testkit::test]
 async fn node_deletion_notifies_the_holder_and_passes_the_lock_on() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let one = client(&ensemble).await;
-        let other = client(&ensemble).await;
-        let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
-        let waiter = Waiter::queued(&other, PATH).await;
-        guard.verify().await.unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let one = client(&ensemble).await;
+    let other = client(&ensemble).await;
+    let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
+    let waiter = Waiter::queued(&other, PATH).await;
+    guard.verify().await.unwrap();
 
-        other.delete(guard.path()).await.unwrap();
+    other.delete(guard.path()).await.unwrap();
 
-        assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
-        assert!(!guard.is_held());
-        let _granted = waiter.granted().await;
-    }
+    assert_eq!(in_time(guard.lost()).await, LostReason::NodeDeleted);
+    assert!(!guard.is_held());
+    let _granted = waiter.granted().await;
 }
 
 /// A hold is monitored only after some milliseconds.
@@ -115,20 +113,18 @@ async fn verify_detects_a_deleted_node_before_the_watch_event() {
 
 #[quorate_testkit::test]
 async fn release_of_a_deleted_node_reports_the_loss() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let client = client(&ensemble).await;
-        let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
 
-        // Pipeline both requests, so that the release is sent before the event of the deletion arrives.
-        let path = guard.path().to_owned();
-        let deleting = client.clone();
-        let delete = async move { deleting.delete(&path).await };
-        let (deleted, released) = tokio::join!(delete, guard.release());
+    // Pipeline both requests, so that the release is sent before the event of the deletion arrives.
+    let path = guard.path().to_owned();
+    let deleting = client.clone();
+    let delete = async move { deleting.delete(&path).await };
+    let (deleted, released) = tokio::join!(delete, guard.release());
 
-        deleted.unwrap();
-        assert!(matches!(released, Err(Error::Lost { reason: LostReason::NodeDeleted, .. })), "{released:?}");
-    }
+    deleted.unwrap();
+    assert!(matches!(released, Err(Error::Lost { reason: LostReason::NodeDeleted, .. })), "{released:?}");
 }
 
 #[quorate_testkit::test]

@@ -7,8 +7,8 @@ use quorate::Client;
 use quorate_recipes::{Error, Keys, Locks, LostReason, Mutex, lock::WaitEvent, lock_all, try_lock_all};
 
 use super::support::{
-    PATIENCE, Waiter, assert_queue_is_empty, client, distant_client, ensemble_at_level, entries, eventually, expire,
-    in_time, patient_ensemble, zxid,
+    PATIENCE, Waiter, assert_queue_is_empty, client, distant_client, entries, eventually, expire, in_time,
+    patient_ensemble, zxid,
 };
 
 fn mutexes(client: &Client) -> [Mutex; 2] {
@@ -105,8 +105,8 @@ async fn free_keys_are_requested_before_the_first_reply() {
 #[ignore = "second tier: long"]
 async fn documented_number_of_keys_is_granted_and_fences_a_write() {
     // Without a wait, each key takes a round trip, and all of them must fit into the time for the ensemble's reply.
-    for (level, wait, keys) in [(6, PATIENCE, 1000), (7, PATIENCE, 1000), (7, Duration::ZERO, 10)] {
-        let ensemble = ensemble_at_level(level).await;
+    for (wait, keys) in [(PATIENCE, 1000), (Duration::ZERO, 10)] {
+        let ensemble = patient_ensemble(1).await;
         let locks = Locks::new(&client(&ensemble).await, "/locks").unwrap().wait(wait).run_within(PATIENCE);
 
         let work = locks.run(Keys::all(0..keys), async |lock| anyhow::Ok(lock.fenced().create("/done", "").await?));
@@ -193,8 +193,8 @@ async fn writes_are_linear_in_the_number_of_busy_keys() {
 #[ignore = "second tier: long"]
 async fn callers_of_one_and_of_several_keys_neither_deadlock_nor_starve_nor_overlap() {
     const KEYS: usize = 5;
-    for (seed, level) in [(1, 7), (2, 7), (3, 6)] {
-        let ensemble = ensemble_at_level(level).await;
+    for seed in 1..=3 {
+        let ensemble = patient_ensemble(1).await;
         let clients = [client(&ensemble).await, client(&ensemble).await, client(&ensemble).await];
         let in_use = [false; KEYS].map(Cell::new);
         let last_tokens = [None; KEYS].map(Cell::new);

@@ -105,22 +105,18 @@ async fn partition_that_fails_everywhere_is_still_retried() {
 }
 
 #[quorate_testkit::test]
-async fn failing_partitions_move_without_affecting_a_member_of_version_0_3_0() {
+async fn failing_partitions_move_without_changing_the_assignment() {
     let ensemble = patient_ensemble(1).await;
-    let old = client(&ensemble).await;
-    let member = serde_json::json!({ "v": 1, "partitions": NAMES });
-    old.create("/group/members/old").data(member.to_string()).ephemeral().parents().await.unwrap();
     let broken = Replica::start(&ensemble, "abcdef").await;
     eventually("a task fails", async || broken.failures() > 0).await;
 
     let healthy = Replica::start(&ensemble, "").await;
 
-    eventually("the healthy replica runs two shares", async || healthy.working() == 4).await;
-    let stored = old.get("/group/assignment").await.unwrap();
+    eventually("the healthy replica runs both shares", async || healthy.working() == 6).await;
+    let stored = client(&ensemble).await.get("/group/assignment").await.unwrap();
     let assignment: BTreeMap<String, Vec<String>> = serde_json::from_slice(&stored.data).unwrap();
-    assert_eq!(assignment.values().map(Vec::len).collect::<Vec<_>>(), [2, 2, 2], "0.3.0 would rewrite it");
+    assert_eq!(assignment.values().map(Vec::len).collect::<Vec<_>>(), [3, 3]);
     assert_eq!(stored.stat.version, 1, "only the joins are written");
-    assert!(healthy.started.lock().iter().all(|own| assignment["old"].iter().all(|name| name != own.name())));
 }
 
 #[quorate_testkit::test]

@@ -1,7 +1,5 @@
 //! Partitions have one owner each, are divided evenly, and move as little as possible.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::{collections::BTreeMap, env, process::Stdio, time::Duration};
 
 use quorate::{Client, RetryPolicy};
@@ -38,8 +36,9 @@ async fn replica(endpoints: &str) {
             let consume = |partition: Partition| async move {
                 println!("\nowns {} {}", partition.name(), partition.token().0);
                 partition.cancellation().cancelled().await;
+                anyhow::Ok(())
             };
-            partitions.run(leaving, consume).await
+            partitions.try_run(leaving, consume).await
         });
         async move {
             app.stopping().await;
@@ -141,9 +140,12 @@ async fn the_next_owner_waits_until_the_previous_one_has_finished() {
                 partition.cancellation().cancelled().await;
                 finish.cancelled().await;
                 events.send(if partition.is_held() { "finished" } else { "lost" }).await.unwrap();
+                anyhow::Ok(())
             }
         };
-        tokio::spawn(async move { partitions(&client, 1).grace(Duration::from_secs(60)).run(shutdown, consume).await })
+        tokio::spawn(
+            async move { partitions(&client, 1).grace(Duration::from_secs(60)).try_run(shutdown, consume).await },
+        )
     };
     let shutdown = CancellationToken::new();
     let first = start(client(&ensemble).await, shutdown.clone());
@@ -170,9 +172,9 @@ async fn a_replica_rejoins_after_losing_its_session_and_repairs_a_damaged_assign
     let partitions = partitions(&replica, 1);
     let consume = move |partition: Partition| {
         tokens.try_send(partition.token()).unwrap();
-        std::future::pending::<()>()
+        std::future::pending::<anyhow::Result<()>>()
     };
-    tokio::spawn(async move { partitions.run(CancellationToken::new(), consume).await });
+    tokio::spawn(async move { partitions.try_run(CancellationToken::new(), consume).await });
     let first = in_time(granted.recv()).await.unwrap();
 
     let assignment = format!("{PATH}/assignment");
@@ -204,9 +206,9 @@ async fn a_replica_outlasts_a_full_disk_while_it_joins_and_while_it_rebalances()
     };
     let partitions = partitions(&replica, 1);
     let (tokens, mut granted) = mpsc::channel(64);
-    let run = partitions.run(CancellationToken::new(), move |partition| {
+    let run = partitions.try_run(CancellationToken::new(), move |partition| {
         tokens.try_send(partition).unwrap();
-        std::future::pending::<()>()
+        std::future::pending::<anyhow::Result<()>>()
     });
     let faults = async {
         reject_writes().await;
@@ -242,9 +244,9 @@ async fn a_run_that_is_dropped_at_any_await_point_leaves_no_ephemeral_node() {
 
     for times in 0.. {
         let shutdown = CancellationToken::new();
-        let run = partitions.run(shutdown.clone(), |_| {
+        let run = partitions.try_run(shutdown.clone(), |_| {
             shutdown.cancel();
-            async {}
+            async { anyhow::Ok(()) }
         });
         let finished = in_time(polled_at_most(times, run)).await;
         for parent in ["members", "probes", "owners/0"] {

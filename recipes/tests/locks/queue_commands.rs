@@ -1,13 +1,11 @@
-//! From feature level 7, a lock takes one write to join its queue and one to leave it.
+//! A lock takes one write to join its queue and one to leave it.
 
 use futures_util::future::try_join_all;
 use quorate::Client;
 use quorate_recipes::{LockError, Locks, Mutex};
 use quorate_sidecar::testing::TestEnsemble;
 
-use super::support::{
-    PATIENCE, Waiter, assert_queue_is_empty, client, ensemble_at_level, in_time, patient_ensemble, zxid,
-};
+use super::support::{PATIENCE, assert_queue_is_empty, client, in_time, patient_ensemble, zxid};
 
 /// Returns the number of writes during `work`, including the releases that it leaves to the background.
 async fn writes(ensemble: &TestEnsemble, client: &Client, work: impl Future<Output = ()>) -> u64 {
@@ -68,39 +66,10 @@ async fn lock_works_with_more_missing_ancestors_than_the_server_creates() {
 
 #[quorate_testkit::test]
 async fn try_lock_after_a_dropped_guard_finds_the_lock_free() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let mutex = Mutex::new(&client(&ensemble).await, "/lock").unwrap();
+    let ensemble = patient_ensemble(1).await;
+    let mutex = Mutex::new(&client(&ensemble).await, "/lock").unwrap();
 
-        for round in 0..50 {
-            assert!(mutex.try_lock().await.unwrap().is_some(), "level {level}, round {round}");
-        }
-    }
-}
-
-#[quorate_testkit::test]
-async fn attached_clients_exclude_each_other_while_they_switch_to_the_commands() {
-    let ensemble = ensemble_at_level(6).await;
-    let one = client(&ensemble).await;
-    let other = client(&ensemble).await;
-    assert!(writes(&ensemble, &one, lock_and_release(&one, "/before/a")).await > 2);
-    let first = Mutex::new(&one, "/lock").unwrap().try_lock().await.unwrap().unwrap();
-    let second = Waiter::queued(&other, "/lock").await;
-
-    one.admin().finish_upgrade().await.unwrap();
-    // Any response announces the commands.
-    one.sync("/").await.unwrap();
-    other.sync("/").await.unwrap();
-
-    assert!(Mutex::new(&other, "/lock").unwrap().try_lock().await.unwrap().is_none());
-    let third = Waiter::queued(&one, "/lock").await;
-    first.release().await.unwrap();
-    let (second, _) = second.granted().await;
-    assert!(!third.task.is_finished());
-    drop(second);
-    third.granted().await.0.release().await.unwrap();
-    assert_queue_is_empty(&other, "/lock").await;
-    for (client, path) in [(&one, "/one/a"), (&other, "/other/a")] {
-        assert_eq!(writes(&ensemble, client, lock_and_release(client, path)).await, 2, "{path}");
+    for round in 0..50 {
+        assert!(mutex.try_lock().await.unwrap().is_some(), "round {round}");
     }
 }

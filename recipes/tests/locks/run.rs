@@ -24,9 +24,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::support::{
-    PATIENCE, children, client, ensemble_at_level, entries, eventually, in_time, patient_ensemble, zxid,
-};
+use super::support::{PATIENCE, children, client, entries, eventually, in_time, patient_ensemble, zxid};
 use crate::logs;
 
 const ROOT: &str = "/locks/run";
@@ -257,15 +255,13 @@ async fn result_with_a_wait_of_zero_follows_the_release() {
 #[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
 async fn next_try_lock_of_the_session_follows_the_release() {
-    for level in [6, 7] {
-        let ensemble = ensemble_at_level(level).await;
-        let locks = patient_locks(&client(&ensemble).await);
+    let ensemble = patient_ensemble(1).await;
+    let locks = patient_locks(&client(&ensemble).await);
 
-        for round in 0..50 {
-            attempt(&locks, "7").await.unwrap();
+    for round in 0..50 {
+        attempt(&locks, "7").await.unwrap();
 
-            assert!(locks.mutex("7").try_lock().await.unwrap().is_some(), "level {level}, round {round}");
-        }
+        assert!(locks.mutex("7").try_lock().await.unwrap().is_some(), "round {round}");
     }
 }
 

@@ -20,11 +20,6 @@ pub(crate) async fn patient_ensemble(members: u8) -> TestEnsemble {
     TestEnsemble::builder().members(members).tick(timeouts::TICK).start().await.unwrap()
 }
 
-/// Starts one member at this feature level. Locks use transactions below level 7.
-pub(crate) async fn ensemble_at_level(level: u32) -> TestEnsemble {
-    timeouts::ensemble(1).feature_level(level).start().await.unwrap()
-}
-
 pub(crate) fn builder(ensemble: &TestEnsemble) -> ClientBuilder {
     Client::builder(ensemble.endpoints()).session_timeout(PATIENCE)
 }

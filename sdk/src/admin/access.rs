@@ -20,7 +20,7 @@ pub struct AccessInfo {
     /// The tokens that have not been revoked.
     pub tokens: Vec<TokenInfo>,
     /// One line for each path that the keys `application`, `profiles` and `calls` grant, such as
-    /// `[web.calls] read /services/orders`. A server before version 0.6.0 reports none.
+    /// `[web.calls] read /services/orders`.
     pub implied: Vec<String>,
 }
 

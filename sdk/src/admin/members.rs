@@ -29,7 +29,7 @@ pub struct Seat {
     pub voter: bool,
     /// What its pending change is waiting for, as human-readable text. `None` if no change is pending.
     pub waits_for: Option<String>,
-    /// Its previous peer address, while a move to `peer_address` is pending. Servers before 0.3.0 do not report it.
+    /// Its previous peer address, while a move to `peer_address` is pending.
     pub moving_from: Option<String>,
 }
 

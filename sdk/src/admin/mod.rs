@@ -98,7 +98,7 @@ pub struct SessionInfo {
     /// Whether the client is connected to the responding member.
     pub connected_here: bool,
     /// The client's identity as it appears in the audit log, such as `token:web` or `anyone`. Known only if the client
-    /// is connected to the responding member, and that runs version 0.3.0 or later.
+    /// is connected to the responding member.
     pub identity: Option<String>,
     /// The client's IP address. Known under the same conditions as `identity`.
     pub address: Option<IpAddr>,

@@ -82,7 +82,7 @@ impl SessionView {
     }
 
     /// Returns `true` while the ensemble, after a restore or recovery, waits for the leases of its predecessor to run
-    /// out. The result can lag by about half a second, and is always `false` with a server older than 0.4.0.
+    /// out. The result can lag by about half a second.
     ///
     /// During the wait, the ensemble delays the creation of ephemeral nodes other than service registrations, and the
     /// session's later requests wait behind it. The recipes check this first, and so can your code:

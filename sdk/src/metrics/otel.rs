@@ -14,7 +14,7 @@ use super::{
 };
 
 /// The labels that the semantic conventions define as integers.
-const INTEGER_ATTRIBUTES: [&str; 3] = ["http.response.status_code", "rpc.grpc.status_code", "server.port"];
+const INTEGER_ATTRIBUTES: [&str; 2] = ["http.response.status_code", "server.port"];
 
 /// The buckets that the semantic conventions advise for HTTP and RPC, except for those that every histogram has.
 const ADVISED_BOUNDARIES: [f64; 5] = [0.075, 0.75, 2.5, 7.5, 10.0];

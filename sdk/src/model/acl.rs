@@ -66,8 +66,6 @@ impl Acl {
     }
 
     /// Grants `permissions` to every identity with which the client that sets the ACL has authenticated.
-    ///
-    /// Unlike an entry that names a certificate or a token, this works at every feature level.
     pub fn creator(permissions: Permissions) -> Self {
         Self { permissions, scheme: "auth".into(), id: String::new() }
     }

@@ -37,7 +37,7 @@ pub enum CreateMode {
     /// An implicit parent, as [`Create::parents`] creates it. It is deleted like a container, unless a client has set its
     /// data or ACL, tried to create it as a persistent node, or created a persistent sequential child in it.
     ///
-    /// It is a plain container if it is created with data, and while the leader runs a version before 0.4.0.
+    /// It is a plain container if it is created with data.
     Parent,
 }
 

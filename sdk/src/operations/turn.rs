@@ -1,7 +1,7 @@
 //! Asks the server whether it is a contender's turn in a wait queue, and waits for that to change.
 //!
-//! An older server replies with a listing. The client then applies the same rules itself, and watches the nearest
-//! contender that blocks it.
+//! For a queue of more than 65,536 contenders that it has not indexed yet, the server replies with a listing, because
+//! indexing would block it. The client then applies the same rules itself, and watches the nearest contender that blocks it.
 //!
 //! A holder can hand a mutex over to the next waiter of its session before the release commits
 //! (`docs/decisions/0029-turns.md`). Failures then have these effects:
@@ -68,7 +68,7 @@ pub struct TurnWatch {
     /// The latest known turn.
     pub turn: v1::Turn,
     watcher: Option<Watcher>,
-    /// With an older server, completes when the turn may have changed.
+    /// After a listing, completes when the turn may have changed.
     fallback: Option<BoxFuture<'static, ()>>,
 }
 

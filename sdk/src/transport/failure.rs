@@ -25,6 +25,12 @@ pub(crate) enum Failure {
     /// The client is not authorized.
     #[error("{0}")]
     NotPermitted(String),
+    /// The member lacks a feature that the session needs.
+    #[error(
+        "the server at {0} is too old: this client needs version 0.9.0 or later, at feature level 9; upgrade all \
+         servers, then run `quorate upgrade finish`"
+    )]
+    TooOld(String),
     /// The member rejected the request for another reason.
     #[error("{1} (gRPC status {0:?})")]
     Refused(Code, String),
@@ -39,6 +45,11 @@ impl Failure {
         matches!(self, Self::Refused(Code::FailedPrecondition, _))
     }
 
+    /// Whether retrying is unlikely to help until an operator has changed a credential or a server.
+    pub(crate) fn needs_operator(&self) -> bool {
+        matches!(self, Self::Tls(_) | Self::NotPermitted(_) | Self::TooOld(_))
+    }
+
     /// Whether every other member would return the same error.
     pub(crate) fn is_final(&self) -> bool {
         match self {
@@ -46,7 +57,7 @@ impl Failure {
                 matches!(code, Code::InvalidArgument | Code::Unimplemented)
             }
             Self::NoSession(_) | Self::NotPermitted(_) => true,
-            Self::Unreachable(_) | Self::Unavailable(_) | Self::Tls(_) | Self::Protocol(_) => false,
+            Self::Unreachable(_) | Self::Unavailable(_) | Self::Tls(_) | Self::TooOld(_) | Self::Protocol(_) => false,
         }
     }
 }
@@ -89,6 +100,7 @@ impl From<Failure> for Error {
         match failure {
             Failure::Refused(Code::Unimplemented, message) => Self::Config { message },
             Failure::NotPermitted(message) => Self::NotPermitted { message },
+            Failure::TooOld(_) => Self::Refused { message: format!("cannot open a session: {failure}") },
             Failure::Refused(_, message) | Failure::NoSession(message) => Self::BadArguments { message },
             Failure::Unreachable(message) | Failure::Unavailable(message) => Self::Unreachable { message },
             Failure::Tls(TlsError { problem, message, .. }) => {

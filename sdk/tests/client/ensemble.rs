@@ -162,7 +162,7 @@ async fn acls_restrict_reads_and_writes() {
     owner.create("/mine").data("x").await.unwrap();
 
     let refused = stranger.get("/mine").linearizable().await.unwrap_err();
-    assert!(matches!(&refused, Error::NoAuth { path } if path == "/mine"), "{refused:?}");
+    assert!(matches!(&refused, Error::NoAuth { path, .. } if path == "/mine"), "{refused:?}");
     let list = owner.get_acl("/mine").await.unwrap();
     assert_eq!(list.acl, [Acl::digest(Permissions::ALL, "tom", "secret")]);
 
@@ -210,11 +210,11 @@ async fn each_watch_kind_delivers_its_events() {
     assert_eq!(names, ["a"]);
     client.set("/dir/a", "y").await.unwrap();
     client.create("/dir/b").await.unwrap();
-    let deleted = client.watch("/dir/a").once_deleted_among();
-    let (left, ()) = tokio::join!(soon("the deletion", deleted), async {
+    let deleted = client.watch("/dir/a").once_deleted();
+    let (deleted, ()) = tokio::join!(soon("the deletion", deleted), async {
         client.delete("/dir/a").await.unwrap();
     });
-    assert_eq!(left.unwrap(), Some(vec!["b".to_owned()]));
+    deleted.unwrap();
 
     for expected in [
         TreeEvent::Created("/dir".into()),

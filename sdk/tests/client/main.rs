@@ -6,6 +6,7 @@ mod ensemble;
 mod moving;
 mod mzxid;
 mod mzxid_races;
+mod old_server;
 mod other_ensemble;
 mod peer;
 mod runtime;

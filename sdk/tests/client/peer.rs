@@ -169,7 +169,7 @@ impl Reader {
 
 pub(crate) fn frame(items: impl IntoIterator<Item = Item>) -> v1::ServerFrame {
     let items = items.into_iter().map(|item| v1::ServerItem { item: Some(item) }).collect();
-    v1::ServerFrame { items, ..Default::default() }
+    v1::ServerFrame { items, queue_commands: true, conditional_writes: true, ..Default::default() }
 }
 
 /// The server side of a session stream. Dropping it closes the stream.
@@ -192,9 +192,9 @@ impl Conn {
         self.say([self.attached_item(session_id, next_write)]).await;
     }
 
-    /// Like [`Conn::attached`], as a member of an ensemble at feature level 9.
-    pub(crate) async fn attached_with_conditional_writes(&self, next_write: u64) {
-        let frame = v1::ServerFrame { conditional_writes: true, ..frame([self.attached_item(7, next_write)]) };
+    /// Like [`Conn::attached`], as a server that is too old for the client.
+    pub(crate) async fn attached_without_conditional_writes(&self, next_write: u64) {
+        let frame = v1::ServerFrame { conditional_writes: false, ..frame([self.attached_item(7, next_write)]) };
         self.replies.send(Ok(frame)).await.unwrap();
     }
 
@@ -302,19 +302,14 @@ impl Conn {
     }
 
     pub(crate) async fn refused(&self, request: &v1::Request, reason: v1::Refusal) {
-        let refused = v1::RefusedReply { reason: reason.into(), message: "no".into(), ..Default::default() };
+        let passing = Some(reason == v1::Refusal::LimitExceeded);
+        let refused = v1::RefusedReply { reason: reason.into(), message: "no".into(), passing, ..Default::default() };
         self.answer(request, reply::Result::Refused(refused)).await;
     }
 
     pub(crate) async fn event(&self, zxid: u64, kind: v1::EventKind, path: &str) {
-        self.say([Item::Event(v1::Event {
-            zxid,
-            kind: kind.into(),
-            path: path.to_owned(),
-            siblings: None,
-            turn: None,
-        })])
-        .await;
+        self.say([Item::Event(v1::Event { zxid, kind: kind.into(), path: path.to_owned(), ..v1::Event::default() })])
+            .await;
     }
 
     pub(crate) async fn goodbye(self, reason: v1::goodbye::Reason) {

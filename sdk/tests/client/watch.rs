@@ -354,7 +354,7 @@ async fn watch_yields_an_error_and_continues() {
     let get = conn.request().await;
     conn.refused(&get, v1::Refusal::NoAuth).await;
     let (error, watch) = watch.await.unwrap();
-    assert!(matches!(&error, Error::NoAuth { path } if path == "/a"), "{error:?}");
+    assert!(matches!(&error, Error::NoAuth { path, .. } if path == "/a"), "{error:?}");
 
     let watch = background(watch);
     answer_get(&mut conn, "one", 5).await;

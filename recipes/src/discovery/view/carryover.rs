@@ -4,7 +4,7 @@
 //! when the instance registers again or when its wait for old leases is over. A view that starts during the wait uses
 //! these copies. A view that was already running keeps its own instances, because the restored state may be older.
 //!
-//! Older clients may be unable to register during the wait, so the grace period starts when the wait is over.
+//! ZooKeeper clients may be unable to register during the wait, so the grace period starts when the wait is over.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

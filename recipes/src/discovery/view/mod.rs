@@ -91,7 +91,7 @@ impl ServiceBuilder {
     /// instances always stay until the ensemble's wait for old leases is over, and the period starts then.
     ///
     /// Instances that were not up, and those that were deregistered through this crate or the HTTP API, do not count. A
-    /// view cannot distinguish a deregistration by Curator, or by a version before 0.4.0, from an expired session. If
+    /// view cannot distinguish a deregistration by Curator from an expired session. If
     /// most instances crash while another deregisters, the view cannot distinguish them either, and keeps all of them. The
     /// period starts again whenever the view keeps another instance.
     pub fn grace(mut self, grace: Duration) -> Self {

@@ -62,7 +62,7 @@ pub(super) struct Observation<'a> {
 
 enum Target<'a> {
     Http { method: &'static str, route: &'a str, scheme: &'static str },
-    Grpc { service: &'a str, method: String },
+    Grpc { method: String },
 }
 
 impl<'a> Observation<'a> {
@@ -101,17 +101,13 @@ impl<'a> Observation<'a> {
             otel.name = method.unwrap_or("grpc"),
             otel.kind = "server",
             otel.status_code = Empty,
-            rpc.system = "grpc",
             rpc.system.name = "grpc",
-            rpc.service = service,
             rpc.method = Empty,
             rpc.status_code = Empty,
-            rpc.grpc.status_code = Empty,
-            rpc.response.status_code = Empty,
             "error.type" = Empty,
             trace_id = Empty,
         );
-        let target = Target::Grpc { service: service.unwrap_or(OTHER), method: method.unwrap_or(OTHER).to_owned() };
+        let target = Target::Grpc { method: method.unwrap_or(OTHER).to_owned() };
         Self { span, observer, target, started: Instant::now(), status: GRPC_CANCELLED }
     }
 
@@ -142,23 +138,11 @@ impl Drop for Observation<'_> {
                 ];
                 ("http.server.request.duration", labels, (self.status >= 500).then_some(status.as_str()))
             }
-            Target::Grpc { service, method } => {
+            Target::Grpc { method } => {
                 let method = self.observer.method_label(method, self.status);
                 let name = grpc_status_name(self.status);
-                self.span.record("rpc.grpc.status_code", self.status);
-                self.span
-                    .record("rpc.method", method)
-                    .record("rpc.status_code", name)
-                    .record("rpc.response.status_code", name);
-                let labels = vec![
-                    ("rpc.system.name", "grpc"),
-                    ("rpc.method", method),
-                    ("rpc.status_code", name),
-                    // The conventions have deprecated these, but released versions have them.
-                    ("rpc.response.status_code", name),
-                    ("rpc.service", *service),
-                    ("rpc.grpc.status_code", status.as_str()),
-                ];
+                self.span.record("rpc.method", method).record("rpc.status_code", name);
+                let labels = vec![("rpc.system.name", "grpc"), ("rpc.method", method), ("rpc.status_code", name)];
                 ("rpc.server.call.duration", labels, GRPC_SERVER_ERRORS.contains(&self.status).then_some(name))
             }
         };

@@ -109,8 +109,8 @@ async fn grpc_panic_is_internal_and_an_unknown_service_is_unimplemented() {
     assert_eq!((status.code(), status.message()), (Code::Internal, "internal error; see the service's log"));
     assert_eq!(unknown.headers()["grpc-status"], "12");
     let series = concat!(
-        r#"_count{error_type="INTERNAL",rpc_grpc_status_code="13",rpc_method="grpc.health.v1.Health/Check","#,
-        r#"rpc_response_status_code="INTERNAL",rpc_service="grpc.health.v1.Health",rpc_status_code="INTERNAL","#,
+        r#"_count{error_type="INTERNAL",rpc_method="grpc.health.v1.Health/Check","#,
+        r#"rpc_status_code="INTERNAL","#,
         r#"rpc_system_name="grpc"} 1"#
     );
     super::wait_for_text(service.management_url("/metrics"), series).await;
@@ -151,7 +151,7 @@ async fn only_an_operation_without_effect_is_reported_as_retryable() {
     assert_wrapped(|| Status::cancelled("secret"), 504, Code::DeadlineExceeded);
     assert_wrapped(|| responded(503), 502, Code::Unknown);
     assert_wrapped(|| Status::unavailable("secret"), 502, Code::Unknown);
-    assert_wrapped(|| quorate::Error::NoAuth { path: "/secret".into() }, 500, Code::Internal);
+    assert_wrapped(|| quorate::internal::no_auth("/secret"), 500, Code::Internal);
 }
 
 /// Checks an error on its own, in a box, and in an `anyhow::Error` with and without context.

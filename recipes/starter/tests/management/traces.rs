@@ -67,7 +67,7 @@ async fn one_trace_continues_through_the_lock_to_the_called_service() {
         assert_eq!(spans[3].parent_span_id, [0xcd_u8; 8]);
         let has =
             |span: &Span, keys: &[&str]| keys.iter().all(|key| span.attributes.iter().any(|pair| pair.key == *key));
-        let rpc = ["rpc.system.name", "rpc.method", "rpc.response.status_code", "rpc.status_code"];
+        let rpc = ["rpc.system.name", "rpc.method", "rpc.status_code"];
         assert!(has(&spans[0], &["url.path", "url.scheme", "http.route"]) || has(&spans[0], &rpc), "{spans:?}");
         assert!(has(&spans[1], &["url.full", "http.request.method"]) || has(&spans[1], &rpc[..2]), "{spans:?}");
         assert!(has(&spans[1], &["server.address", "server.port"]), "{spans:?}");

@@ -2,7 +2,7 @@
 //!
 //! A server's own readiness can be out of date, so the search asks it to resume session 0, which never exists. A server
 //! reports that only if it belongs to this ensemble, accepts sessions and has just caught up with the leader. The
-//! request writes nothing, and does not move the session. Servers of earlier versions support it too.
+//! request writes nothing, and does not move the session.
 
 use std::{future::pending, time::Duration};
 

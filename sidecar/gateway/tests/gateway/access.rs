@@ -205,60 +205,6 @@ async fn a_lock_holder_that_loses_its_permission_cannot_renew_and_keeps_its_last
     acquire(&other, 20_000).await.ok();
 }
 
-/// Before feature level 5, an ACL can deny the deletion of a session's own nodes.
-async fn start_at_level_4() -> Harness {
-    Harness::with(TestEnsemble::builder().members(1).feature_level(4), |_, _| {}).await
-}
-
-#[quorate_testkit::test]
-async fn a_release_that_may_not_delete_the_node_fails() {
-    let h = start_at_level_4().await;
-    let http = h.http(1);
-    let client = h.client().await;
-    http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a"})).await.ok();
-
-    client.set_acl("/locks/a", [Acl::world(Permissions::READ)]).await.unwrap();
-
-    for _ in 0..2 {
-        assert_eq!(http.post("/api/v1/locks/release", json!({"id": "a"})).await.code(), "forbidden");
-    }
-}
-
-#[quorate_testkit::test]
-async fn a_node_that_its_caller_may_not_delete_goes_with_its_session() {
-    let h = start_at_level_4().await;
-    let http = h.http(1);
-    let client = h.client().await;
-    http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
-    client.set_acl("/locks/a", [Acl::world(Permissions::READ)]).await.unwrap();
-    assert_eq!(http.post("/api/v1/locks/release", json!({"id": "a"})).await.code(), "forbidden");
-
-    http.post("/api/v1/locks/acquire", json!({"id": "b", "path": "/locks/b", "ttl_ms": 30_000})).await.ok();
-
-    eventually("the deletion", async || {
-        http.post("/api/v1/locks/renew", json!({"id": "b"})).await.ok();
-        client.children("/locks/a").await.unwrap().names.is_empty().then_some(())
-    })
-    .await;
-}
-
-#[quorate_testkit::test]
-async fn release_after_a_loss_of_permission_fails_while_the_node_remains() {
-    let h = start_at_level_4().await;
-    let http = h.http(1);
-    let client = h.client().await;
-    http.post("/api/v1/locks/acquire", json!({"id": "a", "path": "/locks/a", "ttl_ms": 30_000})).await.ok();
-
-    let nodes = client.children("/locks/a").await.unwrap().names;
-    for path in nodes.iter().map(|name| format!("/locks/a/{name}")).chain(["/locks/a".into()]) {
-        client.set_acl(&path, [Acl::world(Permissions::CREATE)]).await.unwrap();
-    }
-
-    let renew = async || Some(http.post("/api/v1/locks/renew", json!({"id": "a"})).await).filter(|it| it.status != 200);
-    assert_eq!(eventually("a rejected renewal", renew).await.json["reason"], "permission_denied");
-    assert_eq!(http.post("/api/v1/locks/release", json!({"id": "a"})).await.code(), "forbidden");
-}
-
 #[quorate_testkit::test]
 async fn a_lock_survives_token_rotations_and_restarts_but_only_for_its_identity() {
     let (mut h, admin) = start().await;

@@ -1,7 +1,5 @@
 //! A team that has only the grants of the security guide, next to another team.
 
-#![expect(deprecated, reason = "`run` is `try_run` for a task that has no result")]
-
 use std::time::Duration;
 
 use quorate::{Acl, Client, Permissions};
@@ -89,9 +87,9 @@ async fn the_policy_of_the_security_guide_covers_every_recipe() {
     let done = CancellationToken::new();
     let work = |_| {
         done.cancel();
-        async {}
+        async { Ok::<_, String>(()) }
     };
-    partitions.run(done.clone(), work).await.unwrap();
+    partitions.try_run(done.clone(), work).await.unwrap();
 
     fail_job(&web, "/jobs/web/export").await;
     fail_job(&web, "/web/cleanup").await;

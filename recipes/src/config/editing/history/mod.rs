@@ -78,7 +78,7 @@ pub struct HistoryEntry {
     pub author: Option<String>,
     /// The author's [message](crate::config::Edit::message). It may contain control characters.
     pub message: Option<String>,
-    /// Whether the change has no record, because it was not made with an [`Edit`](crate::config::Edit) of 0.4.0 or later, or
+    /// Whether the change has no record, because it was not made with an [`Edit`](crate::config::Edit), or
     /// because recording it failed. Consecutive direct changes to a node appear as one.
     pub direct: bool,
     /// The changed keys. A value that is not available is [`HistoryEntry::UNKNOWN_VALUE`].
@@ -286,7 +286,7 @@ impl History {
                 Err(error) => return Err(error),
             }
         }
-        if readable.is_empty() { Err(crate::paths::denied(&self.client, &own).await) } else { Ok(readable) }
+        if readable.is_empty() { Err(quorate::internal::read_denial(&self.client, &own).await) } else { Ok(readable) }
     }
 }
 

@@ -80,22 +80,19 @@ fn writes_after_a_declined_write_are_renumbered_on_reconnect() {
 
 #[test]
 fn cancelled_release_is_still_sent_before_later_requests() {
-    for has_queue_commands in [true, false] {
-        let (outbox, mut stream) = outbox();
-        outbox.has_queue_commands.store(has_queue_commands, Relaxed);
-        let entry = ["/key/_c_1-lock-0000000000".to_owned()];
-        let release = crate::connection::janitor::delete_entry(&outbox, &Default::default(), &entry).unwrap();
-        let other = Op::Delete(v1::DeleteRequest { path: "/a".into(), ..v1::DeleteRequest::default() });
-        // The same write is no release if an application sends it.
-        for (cancelled, outlives_caller) in [(other, false), (release.clone(), false), (release.clone(), true)] {
-            let entry = Entry::new(cancelled, Waiter::Caller(oneshot::channel().0));
-            outbox.push(Entry { outlives_caller, ..entry }).unwrap();
-        }
-        set(&outbox);
-
-        let frame = next_frame(&mut stream);
-
-        assert_eq!(writes(&frame), [1, 2]);
-        assert_eq!(frame.requests[0].op, Some(release));
+    let (outbox, mut stream) = outbox();
+    let entry = "/key/_c_1-lock-0000000000";
+    let release = crate::connection::janitor::delete_entry(&Default::default(), entry).unwrap();
+    let other = Op::Delete(v1::DeleteRequest { path: "/a".into(), ..v1::DeleteRequest::default() });
+    // The same write is no release if an application sends it.
+    for (cancelled, outlives_caller) in [(other, false), (release.clone(), false), (release.clone(), true)] {
+        let entry = Entry::new(cancelled, Waiter::Caller(oneshot::channel().0));
+        outbox.push(Entry { outlives_caller, ..entry }).unwrap();
     }
+    set(&outbox);
+
+    let frame = next_frame(&mut stream);
+
+    assert_eq!(writes(&frame), [1, 2]);
+    assert_eq!(frame.requests[0].op, Some(release));
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
-use quorate::{Client, Error, SessionId};
+use quorate::{Client, SessionId};
 use quorate_recipes::config::{Effect, KeyState, KeySummary, ReplicaReport, replica_reports};
 use serde_json::{Value, json};
 
@@ -63,7 +63,7 @@ pub(super) async fn read(
     }
     let path = format!("{}-status", target.root);
     if !client.readable(&path).await?.subtrees.contains(&path) {
-        return Err(quorate::internal::read_denial(client, &path).await.unwrap_or(Error::NoAuth { path }).into());
+        return Err(quorate::internal::read_denial(client, &path).await.into());
     }
     of(None).await
 }

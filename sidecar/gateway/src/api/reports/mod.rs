@@ -290,7 +290,7 @@ async fn check_reports_readable(client: &Client, application: &str) -> Result<()
     let (all, own) = tokio::try_join!(client.readable(&root), client.readable(&path))?;
     if all.subtrees.is_empty() || !own.subtrees.contains(&path) {
         let denied = if own.subtrees.contains(&path) { root } else { path };
-        return Err(quorate::internal::read_denial(client, &denied).await.unwrap_or(Error::NoAuth { path: denied }));
+        return Err(quorate::internal::read_denial(client, &denied).await);
     }
     Ok(())
 }

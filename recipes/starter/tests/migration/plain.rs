@@ -1,6 +1,4 @@
-//! A replica that uses the recipes without the starter.
-
-#![allow(deprecated, reason = "`run` is `try_run` for a task that has no result")]
+//! A replica that uses only the recipes.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,7 +13,7 @@ pub(crate) async fn run(endpoint: String, namespace: String, stop: CancellationT
     let election = Election::builder(&client, "/leaders/relay").build()?;
     let job = Job::builder(&client, "/jobs/expire").every(Duration::from_millis(200)).build()?;
     tokio::try_join!(
-        election.run(stop.clone(), |leadership| relay(client.clone(), "plain", leadership)),
+        election.try_run(stop.clone(), |leadership| relay(client.clone(), "plain", leadership)),
         job.run(stop.clone(), |run| expire(client.clone(), "plain", run)),
     )?;
     Ok(guard.release().await?)
