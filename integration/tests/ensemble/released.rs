@@ -18,10 +18,11 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
-use quorate::{Acl, Client, Error};
+use quorate::{Acl, Admin, Client, Error};
 use quorate_integration::{
     cluster::{Cluster, Options, on_processes},
     ensemble::Ensemble,
