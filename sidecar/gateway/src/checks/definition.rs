@@ -8,6 +8,7 @@ use hyper::{
     header::{CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
     http::uri::PathAndQuery,
 };
+use percent_encoding::{AsciiSet, percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
@@ -391,14 +392,9 @@ impl Protocol {
 
 /// Percent-encodes the bytes that Consul accepts in a URL, but that a request cannot contain.
 pub(crate) fn escape_url(url: &[u8]) -> String {
-    let mut escaped = String::new();
-    for &byte in url {
-        match byte {
-            b' ' | b'"' | b'<' | b'>' | b'`' | 0x80.. => escaped += &format!("%{byte:02X}"),
-            _ => escaped.push(byte.into()),
-        }
-    }
-    escaped
+    // Control characters stay, so that the URL is rejected. Bytes outside of ASCII are always encoded.
+    const ESCAPED: &AsciiSet = &AsciiSet::EMPTY.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    percent_encode(url, ESCAPED).to_string()
 }
 
 fn clamp(ms: u64, range: RangeInclusive<u64>) -> Duration {
@@ -435,6 +431,11 @@ fn parse_host(host: &str) -> Result<String, (&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn escaping_a_url_keeps_its_escapes_and_control_characters() {
+        assert_eq!(escape_url(b"/%41 \"<>`\xe9?a={b}\n"), "/%41%20%22%3C%3E%60%E9?a={b}\n");
+    }
 
     #[test]
     fn header_value_may_be_any_text_without_control_characters() {

@@ -2,6 +2,7 @@
 
 use axum::http::Uri;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use percent_encoding::percent_decode_str;
 
 use super::fields::Fields;
 use crate::{
@@ -86,7 +87,8 @@ fn parse_request(fields: &mut Fields, uri: &Uri, options: &mut ConsulOptions) ->
     let user = uri.authority().and_then(|authority| Some(authority.as_str().rsplit_once('@')?.0));
     let basic = user.map(|user| {
         let separator = if user.contains(':') { "" } else { ":" };
-        format!("Basic {}", BASE64_STANDARD.encode(percent_decode(&format!("{user}{separator}"))))
+        let credentials: Vec<u8> = percent_decode_str(&format!("{user}{separator}")).collect();
+        format!("Basic {}", BASE64_STANDARD.encode(credentials))
     });
     for (name, value) in HEADERS.into_iter().chain(basic.as_deref().map(|basic| ("Authorization", basic))) {
         if !options.headers.keys().any(|own| own.eq_ignore_ascii_case(name)) {
@@ -94,18 +96,6 @@ fn parse_request(fields: &mut Fields, uri: &Uri, options: &mut ConsulOptions) ->
         }
     }
     Ok(())
-}
-
-fn percent_decode(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        match part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest))) {
-            Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
-            None => bytes.extend(format!("%{part}").bytes()),
-        }
-    }
-    bytes
 }
 
 /// Sets the host, port and scheme of a check from the URL or the address in `field`.
