@@ -72,7 +72,7 @@ impl Store {
                     records.push(record);
                 }
                 Err(error) => {
-                    if path.extension().is_none_or(|extension| extension != stored_files::TEMPORARY) {
+                    if !stored_files::is_temporary(&path) {
                         warn!(path = %path.display(), %error, "failed to restore a session; its HTTP locks will expire");
                     }
                     _ = fs::remove_file(path);

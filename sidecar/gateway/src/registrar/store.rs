@@ -125,6 +125,9 @@ impl Store {
         let mut records = Vec::new();
         for entry in entries {
             let path = entry?.path();
+            if stored_files::is_temporary(&path) {
+                stored_files::remove(&path)?;
+            }
             if path.extension().is_none_or(|extension| extension != "json") {
                 continue;
             }
@@ -187,13 +190,8 @@ impl Store {
     pub(super) async fn save_deadlines(&self, key: &Key, checks: &[CheckSnapshot]) -> io::Result<()> {
         let deadlines: Vec<_> = checks.iter().map(|check| check.expires.map(to_unix_ms)).collect();
         let data = serde_json::to_vec(&deadlines)?;
-        let path = self.path(key);
-        spawn_blocking(move || {
-            let temporary = path.with_extension(stored_files::TEMPORARY);
-            fs::write(&temporary, data)?;
-            fs::rename(temporary, path.with_extension(DEADLINES_EXTENSION))
-        })
-        .await?
+        let path = self.path(key).with_extension(DEADLINES_EXTENSION);
+        spawn_blocking(move || stored_files::replace_unsynced(&path, &data)).await?
     }
 
     pub(super) async fn remove(&self, key: &Key) -> io::Result<()> {

@@ -54,7 +54,7 @@ async fn with_token(h: &Harness, client: &Client, name: &str) -> Http {
 /// The file of a sidecar's only registration, and its contents.
 fn stored(h: &Harness, sidecar: u8) -> (PathBuf, Value) {
     let files = fs::read_dir(h.ensemble.settings(sidecar).storage.data_dir.join("registrations")).unwrap();
-    let path = files.map(|file| file.unwrap().path().with_extension("json")).next().unwrap();
+    let path = files.map(|file| file.unwrap().path()).find(|path| path.extension() == Some("json".as_ref())).unwrap();
     let record = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     (path, record)
 }
@@ -390,6 +390,23 @@ async fn a_restart_keeps_the_time_since_which_a_check_has_been_failing() {
 
     eventually("the removal of the record", async || (!path.exists()).then_some(())).await;
     disappears(&h.http(1), "orders").await;
+}
+
+#[quorate_testkit::test]
+async fn temporary_files_that_a_crash_left_are_removed() {
+    let (mut h, _) = start().await;
+    h.ensemble.kill(OBSERVER);
+    let data_dir = h.ensemble.settings(OBSERVER).storage.data_dir.clone();
+    let names = ["registrations/0a1b.tmp", "registrations/.tmpAb12Cd.tmp", "lock-sessions/.tmpAb12Cd.tmp"];
+    let leftovers = names.map(|name| data_dir.join(name));
+    for path in &leftovers {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "{").unwrap();
+    }
+
+    restart(&mut h).await;
+
+    assert!(leftovers.iter().all(|path| !path.exists()));
 }
 
 #[quorate_testkit::test]
