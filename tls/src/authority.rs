@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
@@ -22,7 +22,6 @@ use crate::{
 const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
-const PEM_LINE: usize = 64;
 
 /// A certificate authority with its private key.
 #[derive(Debug)]
@@ -208,7 +207,5 @@ fn params(name: &str, lasts: Duration) -> CertificateParams {
 }
 
 pub(crate) fn pem(label: &str, der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let lines = text.as_bytes().chunks(PEM_LINE).map(|line| String::from_utf8_lossy(line) + "\n");
-    format!("-----BEGIN {label}-----\n{}-----END {label}-----\n", lines.collect::<String>())
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }

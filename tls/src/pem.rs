@@ -2,6 +2,9 @@
 //!
 //! A strict parser recognizes a section only at the start of a line and skips everything else, so a byte-order mark or a
 //! missing newline hides a certificate. Here every `BEGIN` and `END` marker is either part of a section or an error.
+//!
+//! The `pem` crate cannot replace this scanner. It rejects sections that are commented out, ignores a truncated last
+//! section, reports no lines, and does not decode keys in constant time.
 
 use rustls_pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
 
