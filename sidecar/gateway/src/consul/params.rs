@@ -73,6 +73,9 @@ impl Params {
 }
 
 /// Parses a duration in Go's syntax, such as `1m30s` or `0.5s`.
+///
+/// `humantime` differs from Go: it reads `5M` as months, and rejects `.5s` and fractions of a nanosecond, which clients
+/// send when they format a float.
 pub(super) fn duration(field: &str, text: &str) -> Result<Duration, ApiError> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let parse = || {
@@ -111,7 +114,10 @@ mod tests {
         for (text, millis) in [("0", 0), ("250ms", 250), ("1.5s", 1500), ("1h2m3s", 3_723_000), ("120000ms", 120_000)] {
             assert_eq!(duration("wait", text).unwrap().as_millis(), millis, "{text}");
         }
-        for text in ["5", "s", "-1s", "1d", "1.2.3s", "1s ", "99999999999999999999999h"] {
+        for (text, millis) in [(".5s", 500), ("1.s", 1000), ("0.3333333333333333s", 333)] {
+            assert_eq!(duration("wait", text).unwrap().as_millis(), millis, "{text}");
+        }
+        for text in ["5", "s", "-1s", "1d", "5M", "1.2.3s", "1s ", "99999999999999999999999h"] {
             assert!(duration("wait", text).is_err(), "{text}");
         }
     }
