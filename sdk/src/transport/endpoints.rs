@@ -34,8 +34,7 @@ impl IntoSeeds for &str {
 }
 
 fn is_separator(letter: char) -> bool {
-    // U+FEFF is the byte-order mark that some editors put at the start of a file.
-    letter.is_whitespace() || matches!(letter, ',' | ';' | '"' | '\'' | '`' | '\u{201c}'..='\u{201e}' | '\u{feff}')
+    letter.is_whitespace() || matches!(letter, ',' | ';' | '"' | '\'' | '`' | '\u{201c}'..='\u{201e}')
 }
 
 impl IntoSeeds for String {
@@ -454,7 +453,7 @@ mod tests {
             " a:1,",
             "\"http://a:1\"",
             "'http://a:1'\n",
-            "\u{feff}http://a:1\r\n",
+            "http://a:1\r\n",
             "[\"http://a:1\"]",
             "\u{201c}a:1\u{201d}",
         ] {
@@ -501,6 +500,7 @@ mod tests {
             ("http://a:1/chroot", "namespace"),
             ("http:a:1", "contains a colon"),
             ("k\u{f6}ln:1", "'\u{f6}'"),
+            ("\u{feff}a:1", "'\\u{feff}'"),
             ("${HOST}:1", "'$'"),
             ("http://[fe80::1%eth0]:1", "zone"),
             ("[a]:1", "valid IPv6 address"),
