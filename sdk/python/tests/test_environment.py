@@ -84,6 +84,15 @@ def test_lock_outlasts_the_rotation_of_its_token(
     assert old.strip() not in caplog.text and new.strip() not in caplog.text
 
 
+def test_undecodable_token_file_is_named_without_its_contents(sidecar: Sidecar, path: str, tmp_path: Path) -> None:
+    file = tmp_path / "token"
+    file.write_bytes(b"hunter2\xe9\n")
+    with pytest.raises(quorate.QuorateError) as raised, Client(sidecar.address, token_file=file).lock(path):
+        pass
+    assert f"{file}: line 1 is not valid UTF-8 text" in str(raised.value)
+    assert "hunter2" not in str(raised.value)
+
+
 def test_tls_uses_the_variables_of_the_rust_sdk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cli(tmp_path, "tls", "init")
     cli(tmp_path, "tls", "issue", "web")

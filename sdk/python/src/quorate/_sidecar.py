@@ -117,9 +117,14 @@ class Sidecar:
 
     def _authorization(self) -> dict[str, str]:
         try:
-            token = Path(self._token_file).read_text("latin-1") if self._token_file else self._token
+            token = Path(self._token_file).read_text("utf-8") if self._token_file else self._token
         except OSError as error:
             raise QuorateError(f"cannot read the token file: {error}", "unauthenticated") from error
+        except UnicodeDecodeError as error:
+            line = error.object.count(b"\n", 0, error.start) + 1
+            message = f"cannot read the token file {self._token_file}: line {line} is not valid UTF-8 text"
+            # The original error holds the contents of the file.
+            raise QuorateError(message, "unauthenticated") from None
         if token is None:
             return {"Authorization": f"Basic {base64.b64encode(self._user.encode()).decode()}"} if self._user else {}
         # A line break would end the header.
