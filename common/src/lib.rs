@@ -13,6 +13,8 @@ pub mod otel;
 #[cfg(all(feature = "process", unix))]
 pub mod process;
 mod race;
+#[cfg(feature = "text")]
+pub mod text;
 
 use std::{error::Error, iter};
 

@@ -99,9 +99,9 @@ impl Password {
         match self {
             Self::Text(text) => Ok(text.clone()),
             Self::File(path) => {
-                let text = String::from_utf8_lossy(&read(path)?).into_owned();
-                let text = text.trim_start_matches('\u{feff}');
-                Ok(text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(text).to_owned())
+                let text = key_store::decode_password(&read(path)?)
+                    .map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
+                Ok(text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text).to_owned())
             }
         }
     }

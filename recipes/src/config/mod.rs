@@ -117,7 +117,7 @@
 //! | System properties in placeholders | Resolved | Unresolved, or replaced by their default |
 //! | A map key such as `é`, without brackets | Characters outside of ASCII are dropped | Kept |
 //! | A YAML number such as `0644` | Octal | Rejected as ambiguous |
-//! | The encoding of a properties file | Latin-1 | UTF-8, or Latin-1 if the file is not valid UTF-8 |
+//! | The encoding of a properties file | Latin-1 | UTF-8. A key or value with invalid bytes is rejected, and comments may contain any. |
 
 mod bind;
 mod builder;

@@ -13,6 +13,7 @@ use std::{
 use clap::Args;
 use futures_util::future::BoxFuture;
 use quorate::{Admin, Client, ClientBuilder, Error, MemberInfo, MemberStatus, Role, Tls};
+use quorate_common::text;
 use quorate_reports::shell_word;
 use quorate_tls::{Certificates, Connector, Own, Sources};
 
@@ -95,14 +96,14 @@ pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
 
 /// Reads `USER:PASSWORD` from a file.
 fn user_in(file: &str) -> io::Result<String> {
-    let mut text = Vec::new();
-    let read = File::open(file).and_then(|file| file.take(AUTH_FILE_BYTES_MAX + 1).read_to_end(&mut text));
+    let mut bytes = Vec::new();
+    let read = File::open(file).and_then(|file| file.take(AUTH_FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| io::Error::other(format!("cannot read the file: {error}; check its path and permissions")))?;
-    let text =
-        str::from_utf8(&text).ok().filter(|text| text.len() as u64 <= AUTH_FILE_BYTES_MAX && !text.contains('\0'));
-    let line = text.map(|text| text.trim_start_matches('\u{feff}').trim());
-    let user = line.filter(|line| line.contains(':') && !line.contains('\n')).map(str::to_owned);
-    user.ok_or_else(|| io::Error::other("expected one line of UTF-8 in the form USER:PASSWORD, at most 4 KiB"))
+    let expected = "expected one line of UTF-8 in the form USER:PASSWORD, at most 4 KiB";
+    let text = text::decode(&bytes).map_err(|error| io::Error::other(format!("{error}; {expected}")))?;
+    let line = text.trim();
+    let is_valid = bytes.len() as u64 <= AUTH_FILE_BYTES_MAX && line.contains(':') && !line.contains('\n');
+    is_valid.then(|| line.to_owned()).ok_or_else(|| io::Error::other(expected))
 }
 
 impl Ensemble {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quorate_common::text;
 use quorate_sidecar::internal::gateway::{Host, Principal, Rejection};
 use tokio::time::Instant;
 
@@ -82,9 +83,27 @@ impl LocalToken {
 
 pub(crate) async fn read(path: &Path) -> Result<String, TokenFileError> {
     let failed = |source| TokenFileError { path: path.to_owned(), source };
-    let text = tokio::fs::read_to_string(path).await.map_err(failed)?;
-    match text.trim_start_matches('\u{feff}').trim() {
+    let bytes = tokio::fs::read(path).await.map_err(failed)?;
+    let text = text::decode(&bytes).map_err(|error| failed(error.into()))?;
+    match text.trim() {
         "" => Err(failed(io::Error::new(io::ErrorKind::InvalidData, "the file is empty"))),
         token => Ok(token.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn token_file_is_decoded_or_rejected_without_its_contents() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+
+        std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
+        assert_eq!(read(file.path()).await.unwrap(), "hunter2");
+
+        std::fs::write(&file, b"hunter2\xe9").unwrap();
+        let error = read(file.path()).await.unwrap_err().to_string();
+        assert!(error.contains("line 1 is not valid UTF-8 text") && !error.contains("hunter2"), "{error}");
     }
 }

@@ -42,6 +42,12 @@ pub(crate) fn keys(bytes: &[u8], password: &str) -> Result<Vec<Vec<u8>>, String>
     if bytes[0] == der::SEQUENCE { pkcs12::keys(bytes, password) } else { jks::keys(bytes, password) }
 }
 
+/// Decodes the contents of a password file.
+#[cfg(feature = "key-stores")]
+pub(crate) fn decode_password(bytes: &[u8]) -> Result<String, String> {
+    quorate_common::text::decode(bytes).map_err(|error| format!("{error}; save the file as UTF-8"))
+}
+
 /// Only zoo.cfg can set a password, so the message for a missing one must also suit programs without that file.
 #[cfg(feature = "key-stores")]
 fn wrong_password(password: &str) -> String {
@@ -63,6 +69,12 @@ pub(crate) fn certificates(_: &[u8], _: &str) -> Result<Vec<Entry>, String> {
 #[cfg(not(feature = "key-stores"))]
 pub(crate) fn keys(_: &[u8], _: &str) -> Result<Vec<Vec<u8>>, String> {
     Err(CONVERT.into())
+}
+
+/// No supported format has a password.
+#[cfg(not(feature = "key-stores"))]
+pub(crate) fn decode_password(_: &[u8]) -> Result<String, String> {
+    Ok(String::new())
 }
 
 #[cfg(not(feature = "key-stores"))]

@@ -70,6 +70,23 @@ fn a_store_is_reloaded_together_with_its_password_file() {
 }
 
 #[test]
+fn a_password_file_is_decoded_or_rejected_without_its_contents() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let open_with = |bytes: &[u8]| {
+        fs::write(&file, bytes).unwrap();
+        open(&fixture("server.jks"), Password::File(file.path().into()), "ca.pem")
+    };
+    let marked = "\u{feff}pässword\r\n";
+
+    open_with(marked.as_bytes()).unwrap();
+    open_with(&marked.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+
+    let error = open_with(b"p\xe4ssword").unwrap_err();
+    let expected = format!("{}: line 1 is not valid UTF-8 text", file.path().display());
+    assert!(error.contains(&expected) && !error.contains("ssword"), "{error}");
+}
+
+#[test]
 fn a_truncated_or_corrupt_store_is_an_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
     for name in ["version1.jks", "openssl.p12"] {

@@ -5,6 +5,8 @@ use std::{
     path::Path,
 };
 
+use quorate_common::text::decode_lossy;
+
 use super::{
     edit::Edit,
     export::{HEADER, is_expressible},
@@ -16,7 +18,6 @@ use crate::config::{
     Config, ConfigError,
     files::{
         FileError, FileSetting, Format, ON_PROFILE, Problem, document, format_of, parse_with, profiles, read_bytes,
-        text,
     },
     key::{Key, is_activation},
 };
@@ -67,7 +68,8 @@ impl Import {
     /// Returns an error if the file cannot be read or is invalid.
     pub fn read(path: &Path, format: Option<Format>) -> Result<Self, FileError> {
         let bytes = read_bytes(path)?;
-        let text = text::decode(&bytes).unwrap_or_else(|| text::latin1(&bytes));
+        // The parser reports a file that cannot be decoded.
+        let text = decode_lossy(&bytes).map(|lossy| lossy.text).unwrap_or_default();
         let is_export = text.trim_start().split(['\r', '\n']).next().is_some_and(|line| line.trim_end() == HEADER);
         let format = format_of(path, format.or(is_export.then_some(Format::Properties)))?;
         Ok(Self { sections: parse_with(path, &bytes, format, |all| Section::new(path, all, is_export))?, is_export })

@@ -15,8 +15,6 @@
 pub(super) mod profiles;
 #[doc(hidden)]
 pub mod properties;
-#[doc(hidden)]
-pub mod text;
 mod toml;
 mod tree;
 mod yaml;
@@ -28,6 +26,8 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+
+use quorate_common::text::{self, Undecodable};
 
 #[doc(hidden)]
 pub use self::tree::read_tree;
@@ -147,6 +147,12 @@ pub(super) struct Problem {
     pub(super) message: String,
 }
 
+impl From<Undecodable> for Problem {
+    fn from(Undecodable { line }: Undecodable) -> Self {
+        Self { line, message: "the file is not valid text; save it as UTF-8".into() }
+    }
+}
+
 fn problem<T>(line: usize, message: impl Into<String>) -> Result<T, Problem> {
     Err(Problem { line, message: message.into() })
 }
@@ -231,9 +237,9 @@ pub(super) fn parse_with<T>(
     let documents = || {
         let mut collector = Collector::default();
         match format {
-            Format::Toml => toml::collect(&decode(bytes, false)?, &mut collector)?,
-            Format::Yaml => yaml::collect(&decode(bytes, false)?, &mut collector)?,
-            Format::Properties => properties::collect(&decode(bytes, true)?, &mut collector)?,
+            Format::Toml => toml::collect(&normalize(&text::decode(bytes)?), &mut collector)?,
+            Format::Yaml => yaml::collect(&normalize(&text::decode(bytes)?), &mut collector)?,
+            Format::Properties => properties::collect(&normalize(&properties::decode(bytes)?), &mut collector)?,
         }
         let documents = collector.documents.into_iter().filter(|settings| !settings.is_empty());
         documents.map(convert).collect::<Result<_, _>>()
@@ -241,18 +247,9 @@ pub(super) fn parse_with<T>(
     documents().map_err(|Problem { line, message }| FileError::new(path, Some(line), message))
 }
 
-/// Decodes a file, and converts its line endings to LF.
-fn decode(bytes: &[u8], allow_latin1: bool) -> Result<String, Problem> {
-    let line_at = |offset: usize| 1 + bytes[..offset].iter().filter(|byte| **byte == b'\n').count();
-    let text = text::decode(bytes).or_else(|| allow_latin1.then(|| text::latin1(bytes)));
-    // UTF-16 without a byte-order mark is valid UTF-8 with NUL characters.
-    let Some(text) = text.filter(|text| !text.contains('\0')) else {
-        let offset = std::str::from_utf8(bytes).err().map(|error| error.valid_up_to());
-        let offset = offset.or_else(|| bytes.iter().position(|byte| *byte == 0)).unwrap_or(0);
-        return problem(line_at(offset), "the file is not valid text; save it as UTF-8");
-    };
-    // Some Windows tools append an end-of-file mark.
-    Ok(text.trim_end_matches('\x1a').replace("\r\n", "\n").replace('\r', "\n"))
+/// Converts line endings to LF, and removes the end-of-file mark that some Windows tools append.
+fn normalize(text: &str) -> String {
+    text.trim_end_matches('\x1a').replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// Separates the activation from the settings. Of a repeated key, the last value is kept.

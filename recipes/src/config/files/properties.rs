@@ -1,12 +1,14 @@
 //! Java's properties format: `key=value` lines with comments, continuation and escapes.
 //!
-//! The rules are those of `java.util.Properties.load`, and text that is not UTF-8 is read as Latin-1, Java's default.
+//! The rules are those of `java.util.Properties.load`, except that keys and values are never read as Latin-1.
 //! The `quorate` command reads `zoo.cfg` with [`parse`]. Settings files also have Spring Boot's extensions: `#---`
 //! between documents, and `key[]=a,b` for a list.
 
-use std::{iter::Peekable, str::Chars};
+use std::{char::REPLACEMENT_CHARACTER, iter::Peekable, str::Chars};
 
-use super::{Collector, Problem, problem, text};
+use quorate_common::text::{Lossy, Undecodable, decode_lossy};
+
+use super::{Collector, Problem, problem};
 
 /// One `key=value`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,10 +31,22 @@ pub struct BadEscape {
     pub line: usize,
 }
 
+/// Decodes a properties file. Comments may contain invalid bytes, because Java's tools write them in Latin-1.
+pub fn decode(bytes: &[u8]) -> Result<String, Undecodable> {
+    let Lossy { text, has_replacements } = decode_lossy(bytes)?;
+    if has_replacements {
+        for (line, text) in logical_lines(&text) {
+            if !is_comment(&text) && text.contains(REPLACEMENT_CHARACTER) {
+                return Err(Undecodable { line });
+            }
+        }
+    }
+    Ok(text)
+}
+
 /// Reads all properties in order, including repeated ones. Keys and values are trimmed, as in ZooKeeper.
-pub fn parse(bytes: &[u8]) -> Result<Vec<Property>, BadEscape> {
-    let text = text::decode(bytes).unwrap_or_else(|| text::latin1(bytes));
-    let lines = logical_lines(&text).into_iter().filter(|(_, text)| !is_comment(text));
+pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
+    let lines = logical_lines(text).into_iter().filter(|(_, text)| !is_comment(text));
     let properties = lines.map(|(line, text)| property(line, &text));
     properties.map(|one| one.map(|one| Property { value: trimmed(&one.value).to_owned(), ..one })).collect()
 }
@@ -163,7 +177,7 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, expected: &[(&str, &str, usize)]) {
-        let properties = parse(text.as_bytes()).unwrap();
+        let properties = parse(&decode(text.as_bytes()).unwrap()).unwrap();
 
         let got: Vec<_> = properties.iter().map(|p| (p.key.as_str(), p.value.as_str(), p.line)).collect();
         assert_eq!(got, expected, "{text:?}");
@@ -203,7 +217,7 @@ mod tests {
         check(r"a=\ud83d\ude00", &[("a", "\u{1f600}", 1)]);
         check(r"a\ b\=c=d", &[("a b=c", "d", 1)]);
         for text in ["a=\\u12", "a=\\u12g4", "a=\\ud800"] {
-            assert_eq!(parse(format!("\n{text}").as_bytes()), Err(BadEscape { key: "a".into(), line: 2 }), "{text}");
+            assert_eq!(parse(&format!("\n{text}")), Err(BadEscape { key: "a".into(), line: 2 }), "{text}");
         }
     }
 
@@ -214,9 +228,24 @@ mod tests {
     }
 
     #[test]
-    fn invalid_utf8_is_decoded_as_latin1() {
-        let properties = parse(b"dataDir=/donn\xe9es").unwrap();
+    fn invalid_bytes_in_a_key_or_value_are_an_error_with_the_line() {
+        for bytes in [&b"# \xe9\ndataDir=/donn\xe9es"[..], b"a=1\rcl\xe9=1", b"a=1\nb=2\\\n# \xe9"] {
+            assert_eq!(decode(bytes), Err(Undecodable { line: 2 }), "{bytes:?}");
+        }
+    }
 
-        assert_eq!(properties[0].value, "/donn\u{e9}es");
+    #[test]
+    fn invalid_bytes_in_a_comment_do_not_affect_the_values() {
+        let bytes = [b"# ge\xe4ndert\n  ! caf\xe9\n", "a=欢迎\nb=\\ufffd".as_bytes()].concat();
+
+        let properties = parse(&decode(&bytes).unwrap()).unwrap();
+
+        let values: Vec<_> = properties.iter().map(|property| property.value.as_str()).collect();
+        assert_eq!(values, ["欢迎", "\u{fffd}"]);
+    }
+
+    #[test]
+    fn a_replacement_character_in_a_valid_file_is_a_value() {
+        check("a=\u{fffd}", &[("a", "\u{fffd}", 1)]);
     }
 }

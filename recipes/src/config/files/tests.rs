@@ -64,7 +64,7 @@ fn invalid_files_are_rejected_with_file_and_line() {
     let wide = format!("a: &a {}\nb: [{}]", "x".repeat(1 << 20), ["*a"; 20].join(","));
     let deep_yaml = format!("a: {}", "- ".repeat(100_000));
     let deep_toml = format!("a = {}", "[".repeat(100_000));
-    let cases: [(_, &[u8], _); 18] = [
+    let cases: [(_, &[u8], _); 19] = [
         (Format::Yaml, b"a:\n\tb: 1", "a.yml:2: invalid YAML"),
         (Format::Yaml, b"a: 1\nb: 2\na: 3", "a.yml:3: the key \"a\" is repeated"),
         (Format::Yaml, b"a: 1\nmode: 0644", "a.yml:2: the value of \"mode\" could be octal"),
@@ -82,6 +82,7 @@ fn invalid_files_are_rejected_with_file_and_line() {
         (Format::Toml, b"a = 1\na = 2", "a.toml:2: invalid TOML"),
         (Format::Properties, b"a=1\ndir=C:\\users", "a.properties:2: invalid escape in \"dir\""),
         (Format::Properties, b"a\0=\x001\0", "a.properties:1: the file is not valid text"),
+        (Format::Properties, b"a=1\nb=hunter2\xe9", "a.properties:2: the file is not valid text"),
         (Format::Properties, &vec![b'#'; FILE_BYTES_MAX + 1], "a.properties: it is larger than 4 MiB"),
     ];
     for (format, bytes, expected) in cases {

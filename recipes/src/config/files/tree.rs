@@ -5,7 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{DEPTH_MAX, Document, FILE_BYTES_MAX, FileError, FileSetting, SETTINGS_MAX, read_bytes, text};
+use quorate_common::text;
+
+use super::{DEPTH_MAX, Document, FILE_BYTES_MAX, FileError, FileSetting, SETTINGS_MAX, read_bytes};
 use crate::config::{key::append, placeholders::escape};
 
 /// Reads a directory as Spring's `configtree:` does. The path of each file is a key, and its content is the literal
@@ -58,8 +60,9 @@ fn read_value(path: &Path) -> Result<Option<String>, FileError> {
     if !path.is_file() {
         return Ok(None);
     }
-    let Some(text) = text::decode(&read_bytes(path)?) else { return Ok(None) };
-    if text.len() > FILE_BYTES_MAX {
+    let bytes = read_bytes(path)?;
+    let Ok(text) = text::decode(&bytes) else { return Ok(None) };
+    if bytes.len() > FILE_BYTES_MAX {
         return Err(FileError::new(path, None, "it is too large for a setting; move it out of the directory"));
     }
     let line = text.strip_suffix('\n').filter(|line| !line.contains('\n'));

@@ -2,13 +2,14 @@
 
 use std::{
     fs,
-    io::{self, Read as _},
+    io::{self, Read},
     path::{Path, PathBuf},
     process::{self, ExitCode},
 };
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use quorate::{AccessInfo, AccessMode, TokenInfo};
+use quorate_common::text;
 use serde::Serialize;
 use serde_json::json;
 
@@ -267,12 +268,7 @@ fn open_editor(path: &Path) -> Result<(), Failure> {
 }
 
 fn read(file: &Path) -> Result<String, Failure> {
-    let mut text = String::new();
-    let read = if file == Path::new("-") {
-        io::stdin().take(FILE_BYTES_MAX).read_to_string(&mut text)
-    } else {
-        fs::File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_string(&mut text))
-    };
+    let read = if file == Path::new("-") { read_text(io::stdin()) } else { fs::File::open(file).and_then(read_text) };
     read.map_err(|error| {
         Failure::new(
             Exit::Usage,
@@ -281,8 +277,16 @@ fn read(file: &Path) -> Result<String, Failure> {
                 file.display()
             ),
         )
-    })?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    })
+}
+
+fn read_text(input: impl Read) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
+    }
+    Ok(text::decode(&bytes)?)
 }
 
 async fn set(ensemble: &Ensemble, rules: &str, version: Option<u64>) -> Result<u64, Failure> {
@@ -320,5 +324,20 @@ impl Can {
             }
         }
         Ok(if allowed { ExitCode::SUCCESS } else { ExitCode::from(Exit::NotPermitted.code()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_file_is_read_whole_or_rejected() {
+        let utf16: Vec<u8> = "\u{feff}mode = 'on'".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let error = |bytes: &[u8]| read_text(bytes).unwrap_err().to_string();
+
+        assert_eq!(read_text(&utf16[..]).unwrap(), "mode = 'on'");
+        assert_eq!(error(b"mode = 'on'\n[caf\xe9]"), "line 2 is not valid UTF-8 text");
+        assert_eq!(error(&vec![b'#'; FILE_BYTES_MAX as usize + 1]), "it is larger than 1 MiB");
     }
 }

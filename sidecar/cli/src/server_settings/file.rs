@@ -5,9 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_common::text;
 use toml::de::DeTable;
 
-use super::{layer::Layer, text};
+use super::layer::Layer;
 
 /// An unknown key at least this similar to a known one (Jaro-Winkler, 0 to 1) is treated as a misspelling.
 const MISSPELLING_MIN: f64 = 0.75;

@@ -22,7 +22,6 @@ mod layer;
 mod network;
 mod printable;
 mod secret;
-mod text;
 mod zoo_cfg;
 
 pub(crate) use effective::{Effective, Variables};

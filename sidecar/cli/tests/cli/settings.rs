@@ -53,8 +53,8 @@ impl Fixture {
         serde_json::from_str(&self.out(&[args, &["-o", "json"]].concat())).unwrap()
     }
 
-    fn write(&self, name: &str, text: &str) {
-        fs::write(self.directory.path().join(name), text).unwrap();
+    fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+        fs::write(self.directory.path().join(name), contents).unwrap();
     }
 
     /// Starts a replica of `orders` that binds `pool.max`, and waits until it is the application's `count`-th.
@@ -151,6 +151,19 @@ fn an_import_of_several_profiles_is_one_transaction() {
         fixture.run(&["import", "orders", "bad.yml", "--prune"]).refused(2, error);
     }
     assert_eq!(fixture.out(&["export", "orders"]), exported);
+}
+
+#[test]
+fn an_import_never_stores_a_garbled_value() {
+    let fixture = Fixture::start();
+    fixture.write("mixed.properties", [b"# ge\xe4ndert\n", "greeting=欢迎\n".as_bytes()].concat());
+    fixture.write("gbk.properties", b"new=1\ngreeting=\xbb\xb6\xd3\xad\n");
+
+    fixture.out(&["import", "shop", "mixed.properties"]);
+    fixture.run(&["import", "shop", "gbk.properties"]).refused(2, "gbk.properties:2: the file is not valid text");
+
+    let stored = fixture.runtime.block_on(fixture.client.get("/config/shop/greeting").into_future()).unwrap();
+    assert_eq!(stored.data, "欢迎");
 }
 
 #[test]

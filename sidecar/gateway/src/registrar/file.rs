@@ -1,5 +1,6 @@
 //! Parses one service file, and locates its errors.
 
+use quorate_common::text::{Undecodable, decode};
 use toml::de::{DeTable, DeValue};
 
 use super::definition::{Definition, Spec, Surroundings};
@@ -21,6 +22,12 @@ impl FileError {
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
         // Messages quote keys from the file, and end up in terminals.
         Self { line, message: message.to_string().trim_end().replace(char::is_control, " ") }
+    }
+}
+
+impl From<Undecodable> for FileError {
+    fn from(Undecodable { line }: Undecodable) -> Self {
+        Self { line, message: "the text is not valid Unicode; save the file as UTF-8".into() }
     }
 }
 
@@ -55,24 +62,6 @@ pub(super) fn text(bytes: &[u8]) -> Result<String, FileError> {
         return Err(FileError::after(&bytes[..FILE_BYTES_MAX], message));
     }
     Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-/// Accepts UTF-8, and UTF-16 with a byte-order mark, which Windows PowerShell writes.
-fn decode(bytes: &[u8]) -> Result<String, FileError> {
-    let invalid = |before: &[u8]| FileError::after(before, "the text is not valid Unicode; save the file as UTF-8");
-    let (units, from_bytes): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xff, 0xfe, units @ ..] => (units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => (units, u16::from_be_bytes),
-        _ => {
-            let text = str::from_utf8(bytes).map_err(|error| invalid(&bytes[..error.valid_up_to()]))?;
-            return Ok(text.trim_start_matches('\u{feff}').to_owned());
-        }
-    };
-    let mut text = String::new();
-    for character in char::decode_utf16(units.as_chunks().0.iter().copied().map(from_bytes)) {
-        text.push(character.map_err(|_| invalid(text.as_bytes()))?);
-    }
-    Ok(text)
 }
 
 /// Removes the value that serde quotes in a type error. It may be a credential, and the status publishes the error.

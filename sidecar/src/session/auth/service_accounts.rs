@@ -190,7 +190,7 @@ fn hint(status: Option<StatusCode>) -> &'static str {
 impl Allowed {
     fn read(file: &Path) -> Result<Self, KeysError> {
         let invalid = |source| KeysError::Accounts { path: file.to_owned(), source };
-        let text = std::fs::read_to_string(file).map_err(|error| invalid(error.into()))?;
+        let text = quorate_common::text::read(file).map_err(|error| invalid(error.into()))?;
         let allowed: Self = toml::from_str(&text).map_err(|error| invalid(error.into()))?;
         match allowed.accounts.iter().find(|account| account.split(':').count() != 2) {
             Some(account) => Err(invalid(format!("{account:?} is not NAMESPACE:NAME or NAMESPACE:*").into())),

@@ -32,6 +32,8 @@ impl ZooCfgError {
 pub(super) enum Problem {
     #[error("{0}; check its path and permissions")]
     Read(#[from] io::Error),
+    #[error("the file is not valid text; save it as UTF-8")]
+    Undecodable,
     #[error("{0}; write a literal backslash as `\\\\`")]
     Escape(#[from] BadEscape),
     #[error("invalid value `{value}` for {key}: expected {wanted}{}", if value.contains('#') { " (a comment must be on its own line)" } else { "" })]

@@ -15,7 +15,7 @@ use quorate_sidecar::{Address, Audited, FourLetterWord, FourLetterWords, SuperDi
 use quorate_tree::MemberId;
 use serde::Deserialize;
 
-use super::{Layer, file, text};
+use super::{Layer, file};
 
 mod error;
 mod keys;
@@ -348,7 +348,8 @@ impl File {
 /// silently keeps the last.
 fn keys_of(path: &Path) -> Result<BTreeMap<String, Property>, ZooCfgError> {
     let bytes = fs::read(path).map_err(|error| ZooCfgError::new(path, None, error))?;
-    let properties = properties::parse(&bytes).map_err(|error| ZooCfgError::new(path, error.line, error))?;
+    let text = properties::decode(&bytes).map_err(|error| ZooCfgError::new(path, error.line, Problem::Undecodable))?;
+    let properties = properties::parse(&text).map_err(|error| ZooCfgError::new(path, error.line, error))?;
     let mut keys = BTreeMap::<String, Property>::new();
     for property in properties {
         let line = property.line;

@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use quorate_common::text;
 use quorate_sidecar::{
     Address, Voters,
     internal::server_line::{self, ServerLine},
 };
 use quorate_tree::MemberId;
 
-use super::{File, Layer, Problem, Property, ZooCfgError, at, is_server, text, text_of};
+use super::{File, Layer, Problem, Property, ZooCfgError, at, is_server, text_of};
 
 /// The peer port of a standalone server, for which zoo.cfg has no key.
 const ALONE_PEER_PORT: u16 = 7201;

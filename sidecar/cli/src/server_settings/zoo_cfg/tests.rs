@@ -336,6 +336,20 @@ fn byte_order_mark_is_ignored_in_zoo_cfg_and_myid() {
 }
 
 #[test]
+fn latin1_is_accepted_only_in_comments() {
+    let home = Home::of("1");
+    let file = home.path().join("latin1.cfg");
+    let read_bytes = |bytes: &[u8]| {
+        fs::write(&file, bytes).unwrap();
+        read(&file, &Layer::default()).map_err(|error| error.to_string())
+    };
+
+    assert_eq!(read_bytes(b"# ge\xe4ndert\ntickTime=500\ndataDir=/data").unwrap().layer.tick_ms, Some(500));
+    let error = read_bytes(b"tickTime=500\ndataDir=/donn\xe9es").unwrap_err();
+    assert!(error.ends_with("latin1.cfg, line 2: the file is not valid text; save it as UTF-8"), "{error}");
+}
+
+#[test]
 fn jute_maxbuffer_sets_the_request_limit_but_not_the_node_size_limit() {
     let home = Home::of("1");
     let told = |text: &str| {

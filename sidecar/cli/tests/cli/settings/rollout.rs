@@ -341,7 +341,7 @@ impl Fixture {
     }
 
     fn import(&self, keys: &[String]) -> Finished {
-        self.write("application.properties", &keys.iter().flat_map(|key| [key, "=1\n"]).collect::<String>());
+        self.write("application.properties", keys.iter().flat_map(|key| [key, "=1\n"]).collect::<String>());
         self.run_line("import orders application.properties --wait")
     }
 }
