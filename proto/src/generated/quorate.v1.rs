@@ -1052,20 +1052,10 @@ pub struct Event {
     pub kind: i32,
     #[prost(string, tag = "3")]
     pub path: ::prost::alloc::string::String,
-    /// For a deleted node, the remaining children of its parent. Set only if the list is short and world-readable. Not set
-    /// by older servers, or when the watch fires during a rearm.
-    #[prost(message, optional, tag = "4")]
-    pub siblings: ::core::option::Option<Siblings>,
     /// The new turn of a subscribed contender. The kind is RESYNC, and the path ends with the contender's prefix. If such
     /// an event has no turn, request it again.
     #[prost(message, optional, tag = "5")]
     pub turn: ::core::option::Option<Turn>,
-}
-/// The names of all children of a node, in byte order.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Siblings {
-    #[prost(string, repeated, tag = "1")]
-    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Goodbye {
