@@ -1188,7 +1188,6 @@ async fn a_denied_registration_reports_the_denial_and_succeeds_once_it_is_grante
     logs::capture();
     let ensemble = ensemble(1).await;
     let client = client(&ensemble).await;
-    client.admin().finish_upgrade().await.unwrap();
     grant(&client, "['/services/orders']").await;
 
     let register = |id, within| {
@@ -1227,7 +1226,6 @@ async fn an_unreadable_override_is_logged_once_and_applies_when_it_is_granted() 
     let client = client(&ensemble).await;
     let override_path = "/services-overrides/payments/unreadable";
     client.set(override_path, "OUT_OF_SERVICE").or_create().await.unwrap();
-    client.admin().finish_upgrade().await.unwrap();
     grant(&client, "['/services']").await;
     let registry = Registry::spring(&client);
     let view = view(&client).await;

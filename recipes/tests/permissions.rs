@@ -35,7 +35,6 @@ impl Setup {
         let other = Client::builder(ensemble.endpoint(1)).session_timeout(PATIENCE);
         let other = other.auth("digest", "other:secret");
         let admin = quorate::Admin::new(ensemble.endpoint(1)).unwrap();
-        admin.finish_upgrade().await.unwrap();
         let other = other.token(admin.issue_token("other").await.unwrap()).connect().await.unwrap();
         let server = ensemble.observers().next().unwrap_or(1);
         let web = Client::builder(ensemble.endpoint(server)).session_timeout(PATIENCE);

@@ -87,7 +87,6 @@ async fn with_policy() -> (TestEnsemble, Admin) {
     let client = Client::builder(ensemble.endpoints()).connect().await.unwrap();
     client.create("/secret/child").parents().await.unwrap();
     let admin = client.admin();
-    admin.finish_upgrade().await.unwrap();
     admin.set_access("mode = \"on\"\n[operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n", None).await.unwrap();
     (ensemble, admin)
 }
@@ -294,7 +293,6 @@ async fn backup_requires_an_operator_or_a_backup_grant() {
         .settings(|settings| settings.auth.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
     let ensemble = builder.start().await.unwrap();
     let local = || Admin::new(ensemble.endpoints()).unwrap();
-    local().finish_upgrade().await.unwrap();
     let nightly = local().issue_token("nightly").await.unwrap();
 
     for (who, admin) in [

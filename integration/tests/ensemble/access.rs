@@ -21,7 +21,6 @@ fn denied_write_keeps_its_write_number_across_a_reconnect() {
     in_process(async |local| {
         let endpoints = local.endpoints();
         let admin = Admin::new(&endpoints)?;
-        admin.finish_upgrade().await?;
         let rules =
             "mode = \"on\"\n[here]\nwho = [\"local\"]\nread = [\"/\"]\nwrite = [\"/mine\"]\nensemble = [\"access\"]\n";
         admin.set_access(rules, None).await?;

@@ -47,7 +47,6 @@ fn secrets_appear_in_no_log_trace_or_data_file() {
         let endpoints = cluster.endpoint(at).replace("http:", "https:");
         let operator = pki.issue("operator").await?;
         let asked = Admin::new(&endpoints)?.tls(operator);
-        asked.finish_upgrade().await?;
         let token = asked.issue_token("web").await?;
 
         let builder = Client::builder(&endpoints).tls(pki.nobody()).token(token.clone());

@@ -58,7 +58,6 @@ fn unauthenticated_connections_are_evicted_for_new_ones() {
         let pki = Pki::new().await?;
         restart(cluster, &pki, &[]).await?;
         let admin = Admin::new(cluster.endpoints())?;
-        admin.finish_upgrade().await?;
         let token = admin.issue_token("web").await?;
         cluster.kill(1).await?;
         let mut limited = Command::new("sh");
@@ -112,7 +111,6 @@ fn only_configured_identities_are_operators() {
         ensure!(is_operator(with(&own)).await?);
         ensure!(with(&foreign).status().await?.ready && !is_operator(with(&foreign)).await?);
 
-        with(&own).finish_upgrade().await?;
         let ann = with(&own).issue_token("ann").await?;
         let bob = with(&own).issue_token("bob").await?;
         restart(cluster, &pki, &["--operators", "token:ann;CN=operator", "--client-auth", "optional"]).await?;
@@ -141,7 +139,6 @@ fn audit_log_records_rejected_callers_and_call_outcomes() {
         }
         let admin = admin.tls(operator);
         ensure!(admin.expire(SessionId(7)).await.is_err());
-        admin.finish_upgrade().await?;
         admin.set_access("mode = \"trial\"\n[web]\nwho = [\"x509:CN=web\"]\nwrite = [\"/web\"]\n", None).await?;
         let web = Client::builder(by_tls(cluster)).tls(pki.issue("web").await?).connect().await?;
         web.create("/other").await?;

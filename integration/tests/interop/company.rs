@@ -196,7 +196,6 @@ fn prometheus_scrapes_with_a_certificate_or_a_token() {
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let company = Certs::secure(cluster).await?;
         let operator = quorate::Admin::new(cluster.endpoints())?;
-        operator.finish_upgrade().await?;
         fs::write(company.path("token"), operator.issue_token("prometheus").await?)?;
         let target = format!("scheme: https, static_configs: [{{targets: ['{}']}}]", cluster.admin_address(1));
         let config = format!(
@@ -246,7 +245,7 @@ fn tokens_work_until_revoked_or_their_signing_key_is_replaced() {
         let ann = |line| format!("quorate {line} {at} --tls-cert first/ann.crt --tls-key first/ann.key");
         let with = |token, line| format!("quorate {line} {at} --token-file {token}");
         fs::write(company.path("rules"), "mode = 'on'\n[shop]\nwho = ['jwt:web', 'token:web']\nwrite = ['/web']\n")?;
-        for line in ["upgrade finish", "access apply rules", "create /web", "create /other"] {
+        for line in ["access apply rules", "create /web", "create /other"] {
             company.does(&ann(line)).await?;
         }
         let (_, said) = company.run(&ann("access token web")).await?;

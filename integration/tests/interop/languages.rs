@@ -86,7 +86,6 @@ fn go_example_survives_a_token_rotation_and_leaves_the_queue_when_it_is_stopped(
         let directory = tempfile::tempdir()?;
         let admin = client.admin();
         let file = directory.path().join("token");
-        admin.finish_upgrade().await?;
         fs::write(&file, admin.issue_token("go").await?)?;
         let mut command = Command::new(peer.join("go"));
         command.args(["lock", LOCK, "600"]).env("QUORATE_HTTP", cluster.http_address(1).to_string());

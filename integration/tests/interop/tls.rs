@@ -35,7 +35,6 @@ fn kazoo_connects_over_tls() {
         let mut command = Command::new(peer.join("bin/python"));
         command.arg("-u").arg(source("kazoo/tls.py")).arg(cluster.zookeeper_addresses());
         pki.issue("other").await?;
-        Admin::new(cluster.endpoints())?.finish_upgrade().await?;
         command.args(["ca.pem", "web.pem", "web-key.pem", "other.pem", "other-key.pem"].map(|name| pki.path(name)));
         let said = Program::start("kazoo", command)?.succeeds().await?;
         ensure!(said.iter().any(|line| line == "all passed"), "{said:?}");
@@ -50,7 +49,6 @@ fn python_grpc_client_connects_over_tls() {
     on_processes(Options { members: 1, ..Options::default() }, async |cluster| {
         let pki = secured(cluster).await?;
         let admin = Admin::new(cluster.endpoints())?;
-        admin.finish_upgrade().await?;
         let token = admin.issue_token("python").await?;
         let mut command = Command::new(peer.join("bin/python"));
         command.arg("-u").arg(source("grpc/tls.py")).arg(cluster.client_address(1).to_string());

@@ -475,7 +475,6 @@ async fn optional_import_skips_a_context_while_it_is_denied() {
     store(&client, "color", "blue").await;
     client.set("/config/application/color", "red").or_create().await.unwrap();
     let admin = client.admin();
-    admin.finish_upgrade().await.unwrap();
     let token = admin.issue_token("orders").await.unwrap();
     let grant = async |context: &str| {
         let operator = "mode = 'on'\n[local]\nwho = ['local']\nensemble = ['access']";

@@ -99,7 +99,6 @@ impl Teams {
         member.ready().await;
 
         let admin = Client::builder(ensemble.endpoints()).connect().await.unwrap().admin();
-        admin.finish_upgrade().await.unwrap();
         let token = admin.issue_token("root").await.unwrap();
         let root = Client::builder(ensemble.endpoints()).token(token).connect().await.unwrap();
         let mut blocks = GUIDE.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());

@@ -67,7 +67,6 @@ def test_lock_outlasts_the_rotation_of_its_token(
     own_sidecar: Sidecar, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    own_sidecar.cli("upgrade", "finish")
     file, old = own_sidecar.directory / "token", own_sidecar.cli("access", "token", "web")
     [old_id] = re.findall(r"token:web\s+(\w+)", own_sidecar.cli("access", "show"))
     file.write_text(old)

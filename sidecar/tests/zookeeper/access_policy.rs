@@ -123,7 +123,6 @@ async fn with_policy() -> (TestEnsemble, Client) {
     });
     let ensemble = builder.start().await.unwrap();
     let admin = Admin::new(ensemble.endpoints()).unwrap();
-    admin.finish_upgrade().await.unwrap();
     admin.set_access("mode = \"on\"\n[operators]\nwho = [\"local\"]\nensemble = [\"access\"]\n", None).await.unwrap();
     let mut root = Client::open(&ensemble.zookeeper_endpoint(1)).await;
     root.ask(auth("digest", "root:root")).await.unwrap();

@@ -21,7 +21,6 @@ impl Setup {
     async fn start() -> Self {
         let ensemble = member().await;
         let admin = Admin::new(ensemble.endpoints()).unwrap();
-        admin.finish_upgrade().await.unwrap();
         let watcher = Client::open(&ensemble.zookeeper_endpoint(1)).await;
         let mut writer = Client::open(&ensemble.zookeeper_endpoint(1)).await;
         let token = admin.issue_token("writer").await.unwrap();

@@ -247,7 +247,6 @@ async fn reconfig_needs_permission_from_both_acl_and_access_policy() {
     assert_eq!(anybody.ask(reconfig("nonsense", "", 7)).await, Err(ErrorCode::NO_AUTH));
     first.root().await.ask(list(open_acl())).await.unwrap();
     assert_eq!(anybody.ask(reconfig("", "9", -1)).await, Err(ErrorCode::NO_AUTH), "there is a super user");
-    admin.finish_upgrade().await.unwrap();
     admin.set_access(&rules("'access'"), None).await.unwrap();
     assert_eq!(anybody.ask(reconfig("", "9", -1)).await, Err(ErrorCode::NO_AUTH));
     admin.set_access(&rules("'access', 'members'"), None).await.unwrap();

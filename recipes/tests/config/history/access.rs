@@ -22,7 +22,6 @@ async fn reveals(client: &Client, text: &str) -> bool {
 async fn grants_on_settings_cover_their_history() {
     let ensemble = ensemble(1).await;
     let admin = Admin::new(ensemble.endpoints()).unwrap();
-    admin.finish_upgrade().await.unwrap();
     let connect = async |name| {
         Client::builder(ensemble.endpoints()).token(admin.issue_token(name).await.unwrap()).connect().await.unwrap()
     };

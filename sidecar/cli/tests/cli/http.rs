@@ -50,7 +50,6 @@ fn the_http_port_authenticates_by_certificate_or_token() {
     let address = member.err("http door: https://");
     member.err("ready");
     let endpoint = format!("http://{}", client.split(' ').next().unwrap());
-    run(&mut quorate(["upgrade", "finish", "--endpoint", &endpoint]));
     let token = run(&mut quorate(["access", "token", "web", "--endpoint", &endpoint]));
     assert_eq!(token.code, Some(0), "{token:?}");
 
@@ -219,7 +218,6 @@ fn denied_dns_queries_are_logged_once() {
     let endpoint = format!("http://{}", member.err("client door: ").split(' ').next().unwrap());
     member.err("ready");
     fs::write(dir.path().join("policy"), "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']").unwrap();
-    run(&mut quorate(["upgrade", "finish", "--endpoint", &endpoint]));
     let applied = run(quorate(["access", "apply", "policy", "--endpoint", &endpoint]).current_dir(&dir));
     assert_eq!(applied.out, "the rules hold from now on\n");
 

@@ -392,7 +392,6 @@ async fn the_commands_obey_acls_and_the_access_policy() {
     assert_eq!(column(&setup.json("locks list"), "path"), ["/locks/open", "/other/lock"]);
     assert_eq!(column(&setup.json("locks list --auth ann:secret"), "path").len(), 4);
 
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = \"on\"\n[readers]\nwho = [\"local\"]\nread = [\"/locks\"]\nensemble = [\"access\"]\n";
     client.admin().set_access(policy, None).await.unwrap();
 
@@ -420,7 +419,6 @@ async fn a_team_lists_its_own_state_and_is_warned_of_the_rest() {
         let registration = Registry::spring(&client).register(instance(team, "a")).await.unwrap();
         held.push((registration, Mutex::new(&client, format!("/locks/{team}/a")).unwrap().lock().await.unwrap()));
     }
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[web]\nwho = ['local']\nensemble = ['access']\n\
                   read = ['/config/web', '/config/application', '/jobs/web', '/services/web', '/locks/web']";
     client.admin().set_access(policy, None).await.unwrap();
@@ -456,7 +454,6 @@ async fn every_change_by_a_caller_that_may_only_read_fails() {
     for line in ["service disable web disabled", "job pause paused", "config set web a=1", "config set web a=2"] {
         setup.text(line);
     }
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[readers]\nwho = ['local']\nread = ['/']\nensemble = ['access']";
     client.admin().set_access(policy, None).await.unwrap();
 
@@ -513,7 +510,6 @@ async fn session_show_warns_of_nodes_that_the_caller_may_not_read() {
     let _guard = Mutex::new(&client, "/locks/a").unwrap().lock().await.unwrap();
     let show = format!("session show {}", client.session().unwrap().id());
     assert_eq!(run(&mut setup.command(&show)).err, "");
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[oncall]\nwho = ['local']\nread = ['/web']\nensemble = ['access', 'sessions']";
     client.admin().set_access(policy, None).await.unwrap();
 
@@ -543,7 +539,6 @@ async fn a_team_prunes_its_own_retired_service_and_fails_for_the_rest() {
         client.set(&format!("/services/{team}"), "").or_create().await.unwrap();
         client.set(&format!("/services-overrides/{team}/a"), "OUT_OF_SERVICE").or_create().await.unwrap();
     }
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[web]\nwho = ['local']\nensemble = ['access']\n\
                   read = ['/services', '/services-overrides']\nwrite = ['/services/web', '/services-overrides/web']";
     client.admin().set_access(policy, None).await.unwrap();

@@ -15,9 +15,6 @@ use crate::{
 fn with_member_3_down() -> Members {
     let mut members = Members::started();
     eventually_blocking("all members vote", || (voters(&members) == [1, 2, 3]).then_some(()));
-    eventually_blocking("the upgrade is finished", || {
-        (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
-    });
     members.kill(3);
     for id in [1, 2] {
         eventually_blocking("member 3 is reported down", || {
@@ -154,9 +151,6 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
     assert!(list(&members).iter().all(|member| member["id"] != 7 || member["wanted"] == false));
 
     // Only a server that is not running yet needs a start command.
-    eventually_blocking("the upgrade is finished", || {
-        (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
-    });
     let said = succeeds(&members, &format!("member add 7={} 8=127.0.0.1:{} --no-wait", joiners[0].1, free_port()));
     assert!(said.contains("quorate serve --id 8") && !said.contains("quorate serve --id 7"), "{said}");
 }
@@ -167,9 +161,6 @@ fn two_servers_that_wait_with_one_id_are_both_listed_and_neither_is_promoted() {
 fn a_terminal_shows_how_far_a_new_member_has_caught_up() {
     let members = Members::started();
     let dir = tempfile::tempdir().unwrap();
-    eventually_blocking("the upgrade is finished", || {
-        (run(&mut at(&members, "upgrade finish")).code == Some(0)).then_some(())
-    });
     let (_running, peer) = joiner(&members, "4", dir.path());
     let mut terminal = crate::terminal::Terminal::open();
 

@@ -22,7 +22,6 @@ impl Setup {
     async fn start() -> Self {
         let ensemble = timeouts::ensemble(1).start().await.unwrap();
         let production = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
-        production.admin().finish_upgrade().await.unwrap();
         production.create("/staging").await.unwrap();
         Self { staging: production.namespace("staging").unwrap(), production, ensemble }
     }

@@ -36,7 +36,6 @@ fn follow(output: &Finished, count: usize) {
 async fn setup() -> (Client, impl Fn(&str) -> Finished) {
     let ensemble = timeouts::ensemble(1).start().await.unwrap();
     let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
-    client.admin().finish_upgrade().await.unwrap();
     (client, move |line: &str| shell(&format!("quorate --endpoint {} {line}", ensemble.endpoint(1))))
 }
 

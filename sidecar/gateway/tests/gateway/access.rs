@@ -27,7 +27,6 @@ async fn start() -> (Harness, Admin) {
         client.create(path).parents().await.unwrap();
     }
     let admin = client.admin();
-    admin.finish_upgrade().await.unwrap();
     (h, admin)
 }
 

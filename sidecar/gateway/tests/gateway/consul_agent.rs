@@ -185,7 +185,6 @@ async fn two_teams_can_use_the_same_id() {
     let client = h.client().await;
     let admin = client.admin();
     client.create("/services").await.unwrap();
-    admin.finish_upgrade().await.unwrap();
     let http = async |name: &str| h.http(1).token(&admin.issue_token(name).await.unwrap());
     let pay = http("pay").await;
     let web = http("web").await;

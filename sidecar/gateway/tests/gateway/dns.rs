@@ -330,7 +330,6 @@ async fn queries_and_service_files_use_the_gateway_token_while_it_is_valid() {
     assert!(fails().await.is_some());
     warning(&harness, "--gateway-token-file").await;
 
-    admin.finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']\n\
                   [gateway]\nwho = ['token:gateway']\nwrite = ['/services', '/services-overrides']\n";
     admin.set_access(policy, None).await.unwrap();
@@ -353,7 +352,6 @@ async fn unreadable_service_is_servfail_rather_than_nxdomain() {
     client.create("/services/private").acl(private).await.unwrap();
     assert_eq!(dns.lookup("private.service", RecordType::A).await.0, ResponseCode::ServFail);
 
-    client.admin().finish_upgrade().await.unwrap();
     let policy =
         "mode = 'on'\n[gateway]\nwho = ['local']\nensemble = ['access']\nread = ['/services/web', '/services/new']";
     client.admin().set_access(policy, None).await.unwrap();

@@ -184,7 +184,6 @@ async fn a_withdrawn_permission_hides_cached_reports() {
     let overview = get(&http, "overview").await;
     assert_eq!((&overview["counts"]["locks"], &overview["may_list_sessions"]), (&json!(2), &json!(true)));
 
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = \"on\"\n[readers]\nwho = [\"local\"]\nread = [\"/locks\"]\nensemble = [\"access\"]\n";
     client.admin().set_access(policy, None).await.unwrap();
 

@@ -190,7 +190,6 @@ async fn a_dead_holder_keeps_its_deadline_and_expires_one_ttl_after_a_restart() 
 #[quorate_testkit::test]
 async fn a_lock_that_its_caller_may_not_read_at_a_restart_passes_on_after_its_deadline() {
     let (mut harness, client) = start_with_observers().await;
-    client.admin().finish_upgrade().await.unwrap();
     let http = harness.http(2);
     retry(&http, "acquire", json!({"id": "live", "path": "/live", "ttl_ms": 4000})).await.ok();
     let sent = Instant::now();

@@ -178,7 +178,6 @@ async fn registration_obeys_the_access_policy_and_token_revocation_deregisters()
     let mock = Mock::start("200 OK", None).await;
     let admin = client.admin();
     client.create("/services/orders").parents().await.unwrap();
-    admin.finish_upgrade().await.unwrap();
     let http = async |name: &str| h.http(1).token(&admin.issue_token(name).await.unwrap());
     let first = http("first").await;
     let second = http("second").await;
@@ -278,7 +277,6 @@ async fn registrations_beyond_the_limit_are_rejected_only_for_the_identity_that_
     assert_eq!(register(1024).await.code(), "limit");
     register(0).await.ok();
     let admin = h.client().await.admin();
-    admin.finish_upgrade().await.unwrap();
     http.token(&admin.issue_token("other").await.unwrap()).post(REGISTER, orders(json!([]))).await.ok();
 }
 
@@ -355,7 +353,6 @@ async fn a_registration_without_read_permission_is_rejected() {
     let dir = directory.path();
     let mut h = Harness::with(builder(1), |_, settings| settings.registrar.services_dir = Some(dir.into())).await;
     let admin = h.client().await.admin();
-    admin.finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access', 'sessions']\n";
     admin.set_access(policy, None).await.unwrap();
 

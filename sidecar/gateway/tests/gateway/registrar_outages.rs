@@ -73,7 +73,6 @@ async fn consul_requests_without_a_quorum_take_effect_when_it_returns() {
 async fn under_a_policy_only_the_owner_can_deregister_without_a_quorum() {
     let (mut h, client) = start().await;
     let admin = client.admin();
-    admin.finish_upgrade().await.unwrap();
     let web = h.http(OBSERVER).token(&admin.issue_token("web").await.unwrap());
     client.create("/services").await.unwrap();
     let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']\nread = ['/']\n\

@@ -123,7 +123,6 @@ async fn maintenance_mode_survives_a_restart_without_the_grant_for_overrides() {
     let (mut h, client) = start().await;
     let admin = client.admin();
     client.create("/services").await.unwrap();
-    admin.finish_upgrade().await.unwrap();
     let token = admin.issue_token("web").await.unwrap();
     let policy = "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']\nread = ['/']\n\
                   [web]\nwho = ['token:web']\nwrite = ['/services/web']\n";
@@ -170,7 +169,6 @@ async fn an_edited_check_keeps_the_instance_up_until_it_fails() {
 async fn an_instance_survives_the_rotation_of_its_token_but_not_the_last_revocation() {
     let (h, client) = start().await;
     let admin = client.admin();
-    admin.finish_upgrade().await.unwrap();
     let old = with_token(&h, &client, "web").await;
     let old_id = admin.access().await.unwrap().tokens[0].id.clone();
     let new = with_token(&h, &client, "web").await;
@@ -240,7 +238,6 @@ async fn a_renewed_deadline_survives_a_restart() {
 #[quorate_testkit::test]
 async fn a_dead_instance_is_removed_when_another_program_registers_its_address() {
     let (h, client) = start().await;
-    client.admin().finish_upgrade().await.unwrap();
     let web = with_token(&h, &client, "web").await;
     let pay = with_token(&h, &client, "pay").await;
     h.ensemble.agreed().await.unwrap();
@@ -268,7 +265,6 @@ async fn a_dead_instance_is_removed_when_another_program_registers_its_address()
 #[quorate_testkit::test]
 async fn an_instance_that_was_unreachable_before_a_restart_is_removed_when_its_address_is_reused() {
     let (mut h, client) = start().await;
-    client.admin().finish_upgrade().await.unwrap();
     let pay = client.admin().issue_token("pay").await.unwrap();
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -339,7 +335,6 @@ async fn a_restarted_sidecar_forgets_a_remote_instance_only_if_it_has_moved() {
 #[ignore = "second tier: long"]
 async fn restarts_that_end_before_the_node_is_replaced_keep_the_instance_listed() {
     let (mut h, client) = start().await;
-    client.admin().finish_upgrade().await.unwrap();
     h.http(OBSERVER).post(REGISTER, orders(json!([]))).await.ok();
     let before = node(&client).await;
     // This keeps every process from replacing the node.

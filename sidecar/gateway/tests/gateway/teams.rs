@@ -34,7 +34,6 @@ pub(crate) async fn start_with_policy() -> Harness {
     let policy = blocks.find(|block| block.contains("[web]")).unwrap().replace("mode = \"trial\"", "mode = \"on\"");
     let others = "[operators]\nwho = ['local']\nensemble = ['access']\n[rival]\nwho = ['token:rival']\nwrite = ['/']\n";
     let admin = h.client().await.admin();
-    admin.finish_upgrade().await.unwrap();
     admin.set_access(&(policy + others), None).await.unwrap();
     h
 }
@@ -200,7 +199,6 @@ async fn a_team_sees_only_its_own_failing_tasks() {
 async fn readable_subtrees_are_the_topmost_own_grants_relative_to_the_namespace() {
     let h = start().await;
     let client = h.client().await;
-    client.admin().finish_upgrade().await.unwrap();
     let policy = "mode = 'on'\n[own]\nwho = ['local']\nensemble = ['access']\nread = ['/a/b/c', '/a/b2', '/ab']\n\
                   [other]\nwho = ['token:other']\nread = ['/a/b/c/secret', '/a/b/d']";
     client.admin().set_access(policy, None).await.unwrap();

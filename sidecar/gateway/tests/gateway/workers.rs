@@ -172,7 +172,6 @@ async fn a_repeat_does_not_override_a_reported_failure() {
 async fn another_identity_cannot_remove_a_worker() {
     let h = Harness::start(1).await;
     let client = h.client().await;
-    client.admin().finish_upgrade().await.unwrap();
     let other = h.http(1).token(&client.admin().issue_token("other").await.unwrap());
     join(&h.http(1), "1", &orders(json!([]))).await.ok();
 

@@ -104,7 +104,6 @@ fn an_export_and_a_purge_warn_if_the_policy_may_hide_profiles() {
     fixture.out(&["set", "shop", "--profile", "prod", "url=prod"]);
     fixture.runtime.block_on(async {
         let admin = quorate::Admin::new(fixture.ensemble.endpoints()).unwrap();
-        admin.finish_upgrade().await.unwrap();
         let policy = "mode = 'on'
             team = { who = ['local'], write = ['/config/application', '/config/shop'], ensemble = ['access'] }";
         admin.set_access(policy, None).await.unwrap();

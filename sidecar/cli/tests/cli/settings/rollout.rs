@@ -444,7 +444,6 @@ fn reports_and_instances_of_another_application_do_not_decide_about_an_edit() {
 #[ignore = "second tier: long"]
 fn waiting_needs_the_reports_of_the_named_applications() {
     let fixture = Fixture::start();
-    fixture.block_on(fixture.client.admin().finish_upgrade()).unwrap();
     let policy = "mode = 'on'
         team = { who = ['local'], write = ['/config', '/config-status/orders'], ensemble = ['access'] }";
     fixture.block_on(fixture.client.admin().set_access(policy, None)).unwrap();
