@@ -121,8 +121,7 @@ pub struct Create {
     /// The data is null, which ZooKeeper clients distinguish from empty data.
     #[prost(bool, tag = "6")]
     pub null_data: bool,
-    /// The container is not an implicit parent. This affects only which nodes a leader proposes to delete, so versions
-    /// before 0.4.0 can ignore it.
+    /// The container is not an implicit parent. This affects only which nodes a leader proposes to delete.
     #[prost(bool, tag = "7")]
     pub explicit_container: bool,
     /// Set if the command joins a wait queue. From feature level 7, and never in a multi.
@@ -351,11 +350,10 @@ pub struct Greeting {
     /// peer's address. Never set in a response.
     #[prost(bytes = "bytes", tag = "14")]
     pub call_key: ::prost::bytes::Bytes,
-    /// Only in a response to `Greet`: the SHA-256 hash of the key with which this member calls the requester. Earlier
-    /// versions send none, so calls with their member ids are not verified.
+    /// Only in a response to `Greet`: the SHA-256 hash of the key with which this member calls the requester.
     #[prost(bytes = "bytes", tag = "15")]
     pub call_key_hash: ::prost::bytes::Bytes,
-    /// The highest feature level that this member supports; 0 for versions without feature levels.
+    /// The highest feature level that this member supports.
     #[prost(uint32, tag = "16")]
     pub level_max: u32,
     /// Identifies the membership change that produced `list`; 0 before the first change.
@@ -413,10 +411,10 @@ pub struct MemberReport {
     /// Whether the free space is below the reserve.
     #[prost(bool, tag = "6")]
     pub disk_low: bool,
-    /// Its memory limit. Versions before 0.4.0 send 0.
+    /// Its memory limit.
     #[prost(uint64, tag = "7")]
     pub memory_limit_bytes: u64,
-    /// Its data directory, while a write to it is stalled. Otherwise, and before version 0.5.0, it is empty.
+    /// Its data directory, while a write to it is stalled. Otherwise, it is empty.
     #[prost(string, tag = "8")]
     pub stalled_disk: ::prost::alloc::string::String,
     /// The listen address of its client port, as host:port. Empty if it has none.
@@ -464,8 +462,7 @@ pub struct Observer {
     /// The interval at which it expects a `FeedState`.
     #[prost(uint32, tag = "4")]
     pub state_every_ms: u32,
-    /// Its host name, its version and the port of its gRPC listener. Versions before 0.3.0 send none of them, and do not
-    /// respond to an `ObserversRequest`.
+    /// Its host name, its version and the port of its gRPC listener.
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
@@ -475,7 +472,6 @@ pub struct Observer {
     /// It already has an upstream, so no other observer is displaced for it.
     #[prost(bool, tag = "8")]
     pub only_free_slot: bool,
-    /// Versions before 0.4.0 send 0.
     #[prost(uint64, tag = "9")]
     pub memory_limit_bytes: u64,
 }
@@ -512,7 +508,7 @@ pub struct ObserverReports {
     #[prost(uint64, tag = "4")]
     pub applied_index: u64,
     /// An encoded quorate.v1.MeasureLoadReply for the sender and its observers, if it was requested. Absent if the sender
-    /// is older than 0.4.0, or is at its limit of concurrent measurements.
+    /// is at its limit of concurrent measurements.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub load: ::core::option::Option<::prost::bytes::Bytes>,
     /// The first of the warnings in the status of the sender, if it is an observer.
@@ -596,7 +592,7 @@ pub struct AppendRequest {
     pub leader_commit: ::core::option::Option<LogId>,
     #[prost(message, repeated, tag = "4")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
-    /// Only in a heartbeat. Earlier versions do not set it.
+    /// Only in a heartbeat.
     #[prost(message, optional, tag = "5")]
     pub leader: ::core::option::Option<LeaderState>,
 }
@@ -609,11 +605,10 @@ pub struct LeaderState {
     /// Writes are rejected, because the disks that a quorum needs are nearly full.
     #[prost(bool, tag = "2")]
     pub writes_refused: bool,
-    /// The leader is sending entries that this follower has not acknowledged. Versions before 0.7.0 do not set it.
+    /// The leader is sending entries that this follower has not acknowledged.
     #[prost(bool, tag = "3")]
     pub awaits_entries: bool,
-    /// Changes whenever a part of a frame arrives on this follower's forwarding stream. This and the following field were
-    /// added in version 0.8.0.
+    /// Changes whenever a part of a frame arrives on this follower's forwarding stream.
     #[prost(uint64, tag = "4")]
     pub forwarded_parts: u64,
     /// The number of the last `Touch` that has arrived on that stream.
@@ -623,18 +618,17 @@ pub struct LeaderState {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
     /// Only for an accepted heartbeat: the lease. For this long after the heartbeat arrived, this member votes for no
-    /// other candidate, unless the leader requests it. Earlier versions grant no lease.
+    /// other candidate, unless the leader requests it.
     #[prost(uint32, tag = "4")]
     pub promise_ms: u32,
     /// Only for a heartbeat: this member has been unable to forward to the leader, or to get its entries, for some time.
     #[prost(bool, tag = "5")]
     pub cannot_forward: bool,
-    /// Only for a heartbeat: the replication connection is hung, and the leader should open a new one. This and the
-    /// following field were added in version 0.8.0.
+    /// Only for a heartbeat: the replication connection is hung, and the leader should open a new one.
     #[prost(bool, tag = "7")]
     pub replication_hung: bool,
     /// Only for a heartbeat: the members whose last round trip from this one took longer than a leader's lease.
-    /// Each byte is a member id, or 0. A repeated field would stop the released Rust type from being `Copy`.
+    /// Each byte is a member id, or 0.
     #[prost(fixed64, tag = "8")]
     pub distant_peers: u64,
     #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]
@@ -819,7 +813,7 @@ pub struct LeaderFrame {
     #[prost(message, optional, tag = "5")]
     pub stored: ::core::option::Option<LogId>,
     /// With `touched`: the leader's commit index when it renewed the sessions. A replica responds to their heartbeats only
-    /// after it has applied this entry. Versions before 0.3.0 send 0.
+    /// after it has applied this entry.
     #[prost(uint64, tag = "6")]
     pub touched_index: u64,
 }
@@ -854,7 +848,6 @@ pub enum StreamKind {
     Forward = 2,
     /// Confirms leadership: `AppendRequest`s without entries, one at a time, on a separate connection so that replication
     /// cannot delay them. An `AppendReply` does not say which entries are stored.
-    /// Before version 0.5.0, it waits for all of them.
     Heartbeat = 3,
     /// From an observer to its upstream: `UpFrame`s, and `DownFrame`s back (feed.proto).
     Uplink = 4,
@@ -1089,7 +1082,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "CompareDigest"));
             self.inner.unary(req, path, codec).await
         }
-        /// The observers that replicate from this member, directly or through relays. Since version 0.3.0.
+        /// The observers that replicate from this member, directly or through relays.
         pub async fn list_observers(
             &mut self,
             request: impl tonic::IntoRequest<super::ObserversRequest>,
@@ -1154,7 +1147,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::DigestMark>,
         ) -> std::result::Result<tonic::Response<super::DigestMark>, tonic::Status>;
-        /// The observers that replicate from this member, directly or through relays. Since version 0.3.0.
+        /// The observers that replicate from this member, directly or through relays.
         async fn list_observers(
             &self,
             request: tonic::Request<super::ObserversRequest>,
@@ -1619,7 +1612,7 @@ pub struct FeedState {
     /// The number of observers that replicate directly from the sender.
     #[prost(uint32, tag = "9")]
     pub downstream: u32,
-    /// The smallest memory limit of the members. Versions before 0.4.0 send 0.
+    /// The smallest memory limit of the members.
     #[prost(uint64, tag = "10")]
     pub memory_limit_bytes: u64,
 }

@@ -38,8 +38,8 @@ pub struct Acl {
     #[prost(uint32, tag = "1")]
     pub permissions: u32,
     /// One of "world" (with id "anyone"), "digest" (with id "user:base64(sha1(user:password))"), "ip" (an address or a
-    /// CIDR range), "x509" or "spiffe" (from feature level 1), "token" or "jwt" (from feature level 2), or "auth" (all
-    /// authenticated identities of this stream; the id is ignored).
+    /// CIDR range), "x509", "spiffe", "token", "jwt", or "auth" (all authenticated identities of this stream; the id is
+    /// ignored).
     #[prost(string, tag = "2")]
     pub scheme: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -301,8 +301,7 @@ pub struct AttachRequest {
     #[prost(uint32, tag = "6")]
     pub crash_delay_ms: u32,
     /// Set if the client's current stream renews the lease until this one is attached. The server then waits for the quorum
-    /// without a time limit, because an attach that commits after it has failed would still close that stream. Servers up
-    /// to 0.7.0 ignore this field.
+    /// without a time limit, because an attach that commits after it has failed would still close that stream.
     #[prost(bool, tag = "7")]
     pub keeps_stream: bool,
 }
@@ -339,7 +338,7 @@ pub struct Attached {
     pub inflight_max: u32,
     #[prost(uint32, tag = "8")]
     pub frame_bytes_max: u32,
-    /// The ensemble ID, a nonzero random value chosen at bootstrap. Older servers do not set it.
+    /// The ensemble ID, a nonzero random value chosen at bootstrap.
     #[prost(uint64, tag = "9")]
     pub ensemble_id: u64,
 }
@@ -359,11 +358,10 @@ pub struct Request {
     #[prost(string, tag = "4")]
     pub traceparent: ::prost::alloc::string::String,
     /// The operator action that this write performs, for the audit log. On a request for the client's identity, an
-    /// action that has failed without a write. Servers before 0.4.0 ignore it.
+    /// action that has failed without a write.
     #[prost(message, optional, tag = "5")]
     pub action: ::core::option::Option<Action>,
-    /// Set instead of `op`, so that a server that does not know conditions rejects the request. Allowed only after
-    /// `ServerFrame.conditional_writes`.
+    /// Set instead of `op`, so that a server that does not know conditions rejects the request.
     #[prost(message, optional, boxed, tag = "6")]
     pub conditional: ::core::option::Option<
         ::prost::alloc::boxed::Box<ConditionalWrite>,
@@ -531,13 +529,13 @@ pub struct ChildrenRequest {
     /// list that exceeds the maximum reply size is rejected.
     #[prost(uint64, optional, tag = "4")]
     pub from: ::core::option::Option<u64>,
-    /// Lets the server omit the children whose names do not start with this. Since version 0.6.0, a session that may not
+    /// Lets the server omit the children whose names do not start with this. A session that may not
     /// read the node receives those of them that it owns, if there are any, with an empty stat. That does not apply to
     /// requests with `watch` or `turn`.
     #[prost(string, tag = "5")]
     pub prefix: ::prost::alloc::string::String,
     /// Requests the turn of the contender whose node names are `prefix` and a sequence number, instead of the names. A
-    /// server may ignore this and list all children, as those before version 0.4.0 do.
+    /// server may ignore this and list all children, as it does for a very long queue.
     #[prost(message, optional, tag = "6")]
     pub turn: ::core::option::Option<TurnRequest>,
 }
@@ -556,7 +554,7 @@ pub struct TurnRequest {
     #[prost(bool, tag = "3")]
     pub notify: bool,
     /// With `notify`, the subscription continues after the grant. An event is then also sent when the data of one of the
-    /// nodes is set, and when an incompatible contender arrives. Servers before version 0.5.0 ignore this.
+    /// nodes is set, and when an incompatible contender arrives.
     #[prost(bool, tag = "4")]
     pub follow: bool,
 }
@@ -586,7 +584,6 @@ pub struct Turn {
     #[prost(uint32, tag = "8")]
     pub start_delay_ms: u32,
     /// If the contender waits for a mutex directly behind another entry of a mutex, the name of that entry's first node.
-    /// Servers before version 0.6.0 do not set it.
     #[prost(string, tag = "9")]
     pub predecessor: ::prost::alloc::string::String,
 }
@@ -637,11 +634,10 @@ pub mod turn {
 pub struct GetAclRequest {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// Requests a ReadableReply instead of the ACL, which requires no permission. Servers before version 0.4.0 ignore this.
+    /// Requests a ReadableReply instead of the ACL, which requires no permission.
     #[prost(bool, tag = "2")]
     pub readable: bool,
-    /// Requests the identity of the stream instead of the ACL, which requires no permission. Servers before version 0.4.0
-    /// ignore this.
+    /// Requests the identity of the stream instead of the ACL, which requires no permission.
     #[prost(bool, tag = "3")]
     pub identity: bool,
 }
@@ -662,11 +658,11 @@ pub struct CreateRequest {
     #[prost(uint64, tag = "5")]
     pub ttl_ms: u64,
     /// For CREATE_MODE_CONTAINER: delete the node as ZooKeeper does, even if it is written to later. Otherwise, a container
-    /// that is created without data is an implicit parent, which is kept once a client writes to it. Since version 0.4.0.
+    /// that is created without data is an implicit parent, which is kept once a client writes to it.
     #[prost(bool, tag = "6")]
     pub explicit_container: bool,
-    /// Makes this the first node of an entry in a wait queue. The mode must be CREATE_MODE_EPHEMERAL_SEQUENTIAL. Allowed
-    /// only after `ServerFrame.queue_commands`, and not in a transaction.
+    /// Makes this the first node of an entry in a wait queue. The mode must be CREATE_MODE_EPHEMERAL_SEQUENTIAL. Not
+    /// allowed in a transaction.
     #[prost(message, optional, tag = "7")]
     pub join: ::core::option::Option<Join>,
 }
@@ -680,8 +676,8 @@ pub struct Join {
     /// Fail with NOT_EMPTY if the parent already has a child.
     #[prost(bool, tag = "2")]
     pub if_empty: bool,
-    /// Requests the new entry's turn in the reply. The server omits it if the session may not read the queue, and before
-    /// version 0.6.0. Request it with a ChildrenRequest then.
+    /// Requests the new entry's turn in the reply. The server omits it if the session may not read the queue.
+    /// Request it with a ChildrenRequest then.
     #[prost(message, optional, tag = "3")]
     pub turn: ::core::option::Option<TurnRequest>,
 }
@@ -854,14 +850,12 @@ pub struct ServerFrame {
     pub items: ::prost::alloc::vec::Vec<ServerItem>,
     /// True while a restored or recovered ensemble waits for the leases of its predecessor. It delays writes that create
     /// ephemeral nodes other than service registrations and settings reports, and the session's later requests with them.
-    /// Older servers do not set it.
     #[prost(bool, tag = "2")]
     pub lease_wait: bool,
-    /// True from feature level 7. From then on, the session may send `CreateRequest.join` and `DeleteRequest.leave` to any
-    /// server. Servers before 0.5.0 would ignore those fields.
+    /// Always true: the server accepts `CreateRequest.join` and `DeleteRequest.leave`. Clients of 0.9.0 require it.
     #[prost(bool, tag = "3")]
     pub queue_commands: bool,
-    /// True from feature level 9. From then on, this stream accepts `Request.conditional`.
+    /// Always true: the server accepts `Request.conditional`. A server that does not set it is too old for this protocol.
     #[prost(bool, tag = "4")]
     pub conditional_writes: bool,
 }
@@ -1031,15 +1025,14 @@ pub struct RefusedReply {
     #[prost(uint32, optional, tag = "3")]
     pub failed_op: ::core::option::Option<u32>,
     /// True if the limit is transient: the member is out of capacity, and the same request may succeed later. False if the
-    /// request itself is too large. Older servers do not set it.
+    /// request itself is too large.
     #[prost(bool, optional, tag = "4")]
     pub passing: ::core::option::Option<bool>,
-    /// True if the limit is the memory of the tree, so that the same write can succeed once data has been deleted. Servers
-    /// before 0.5.0 do not set it.
+    /// True if the limit is the memory of the tree, so that the same write can succeed once data has been deleted.
     #[prost(bool, tag = "5")]
     pub tree_full: bool,
     /// For REFUSAL_NO_AUTH, the identity, the permission and the path, and whether the access policy or an ACL denied the
-    /// request. Servers before 0.6.0 do not set it.
+    /// request.
     #[prost(string, tag = "6")]
     pub denial: ::prost::alloc::string::String,
 }
@@ -1493,7 +1486,7 @@ pub struct SessionLoad {
     /// The member that the client is connected to, or 255 for an observer.
     #[prost(uint32, tag = "11")]
     pub member_id: u32,
-    /// The host name and address of that observer. Empty if it measured itself for the caller. Added in version 0.5.0.
+    /// The host name and address of that observer. Empty if it measured itself for the caller.
     #[prost(string, tag = "12")]
     pub observer: ::prost::alloc::string::String,
 }
@@ -1551,7 +1544,6 @@ pub struct GetAccessReply {
     #[prost(message, repeated, tag = "4")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
     /// One line for each path that `application`, `profiles` or `calls` grants, such as `\[web.calls\] read /services/orders`.
-    /// Added in version 0.6.0.
     #[prost(string, repeated, tag = "5")]
     pub implied: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1658,7 +1650,7 @@ pub struct ListObserversReply {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObserverInfo {
-    /// Its host name. Empty before version 0.3.0.
+    /// Its host name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The IP address from which it connects to its upstream and, if it reports one, the port of its gRPC listener.
@@ -1676,7 +1668,6 @@ pub struct ObserverInfo {
     /// How many log entries it is behind the responding member. Absent if it did not report its position.
     #[prost(uint64, optional, tag = "6")]
     pub lag: ::core::option::Option<u64>,
-    /// Empty before version 0.3.0.
     #[prost(string, tag = "7")]
     pub version: ::prost::alloc::string::String,
     /// The highest feature level that it supports.
@@ -1687,10 +1678,10 @@ pub struct ObserverInfo {
     /// If it is unresponsive, the time since its upstream last heard from it.
     #[prost(uint64, optional, tag = "10")]
     pub silent_ms: ::core::option::Option<u64>,
-    /// Whether it has less memory than the members, and the tree has nearly outgrown it. Added in version 0.4.0.
+    /// Whether it has less memory than the members, and the tree has nearly outgrown it.
     #[prost(bool, tag = "11")]
     pub low_memory: bool,
-    /// The first of the warnings in its own status. Added in version 0.5.0.
+    /// The first of the warnings in its own status.
     #[prost(string, repeated, tag = "12")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1825,10 +1816,10 @@ pub struct StatusReply {
     /// The number of observers that replicate directly from this server.
     #[prost(uint32, tag = "32")]
     pub fed: u32,
-    /// The ensemble that the data directory belongs to, or 0 while the directory is empty. Absent before version 0.3.0.
+    /// The ensemble that the data directory belongs to, or 0 while the directory is empty.
     #[prost(uint64, optional, tag = "40")]
     pub ensemble_id: ::core::option::Option<u64>,
-    /// The estimated memory of the tree. This and the following fields are absent before version 0.4.0.
+    /// The estimated memory of the tree.
     #[prost(uint64, optional, tag = "41")]
     pub tree_bytes: ::core::option::Option<u64>,
     /// The size of the tree that fits on all members and on this server. Absent if there is no limit.
@@ -1837,10 +1828,10 @@ pub struct StatusReply {
     /// The memory limit of this server, if it has one.
     #[prost(uint64, optional, tag = "43")]
     pub memory_limit_bytes: ::core::option::Option<u64>,
-    /// The last leader changes that this member has seen since it started, as text, oldest first. Added in version 0.5.0.
+    /// The last leader changes that this member has seen since it started, as text, oldest first.
     #[prost(string, repeated, tag = "44")]
     pub leader_changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The `warnings` other than those that repeat the `trouble` of one of the `members`. Absent before version 0.8.0.
+    /// The `warnings` other than those that repeat the `trouble` of one of the `members`.
     #[prost(message, optional, tag = "45")]
     pub other_warnings: ::core::option::Option<Warnings>,
 }
@@ -1896,10 +1887,9 @@ pub struct Member {
     #[prost(uint64, optional, tag = "11")]
     pub disk_free_bytes: ::core::option::Option<u64>,
     /// The listen address of the member's client port, as host:port. A wildcard host stands for the host of `peer_address`.
-    /// Empty if unknown or if the member has no client port. Observers and servers before 0.3.0 do not set it.
+    /// Empty if unknown or if the member has no client port. Observers do not set it.
     #[prost(string, tag = "20")]
     pub client_address: ::prost::alloc::string::String,
-    /// Absent before version 0.8.0.
     #[prost(enumeration = "MemberCondition", optional, tag = "21")]
     pub condition: ::core::option::Option<i32>,
 }
@@ -2309,7 +2299,7 @@ pub mod admin_client {
         }
         /// Lists the ephemeral nodes of all sessions from this member's replica, one page at a time. It requires no
         /// administrative permission: a node is listed only if the caller may list the children of its parent. The list is not
-        /// an atomic snapshot. Fails with UNAVAILABLE if this member is not ready. Added in version 0.3.0.
+        /// an atomic snapshot. Fails with UNAVAILABLE if this member is not ready.
         pub async fn list_ephemerals(
             &mut self,
             request: impl tonic::IntoRequest<super::ListEphemeralsRequest>,
@@ -2597,8 +2587,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "SetAccess"));
             self.inner.unary(req, path, codec).await
         }
-        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced. From version 0.6.0, a
-        /// client needs no permission to ask about itself.
+        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced. A client
+        /// needs no permission to ask about itself.
         pub async fn check_access(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAccessRequest>,
@@ -2700,7 +2690,7 @@ pub mod admin_server {
         >;
         /// Lists the ephemeral nodes of all sessions from this member's replica, one page at a time. It requires no
         /// administrative permission: a node is listed only if the caller may list the children of its parent. The list is not
-        /// an atomic snapshot. Fails with UNAVAILABLE if this member is not ready. Added in version 0.3.0.
+        /// an atomic snapshot. Fails with UNAVAILABLE if this member is not ready.
         async fn list_ephemerals(
             &self,
             request: tonic::Request<super::ListEphemeralsRequest>,
@@ -2791,8 +2781,8 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::SetAccessRequest>,
         ) -> std::result::Result<tonic::Response<super::SetAccessReply>, tonic::Status>;
-        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced. From version 0.6.0, a
-        /// client needs no permission to ask about itself.
+        /// Evaluates whether the access policy allows an operation, whether or not the policy is enforced. A client
+        /// needs no permission to ask about itself.
         async fn check_access(
             &self,
             request: tonic::Request<super::CheckAccessRequest>,
@@ -3687,7 +3677,7 @@ pub mod usage_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Finds the clients and subtrees that use a server's capacity. Added in version 0.4.0.
+    /// Finds the clients and subtrees that use a server's capacity.
     #[derive(Debug, Clone)]
     pub struct UsageClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3853,7 +3843,7 @@ pub mod usage_server {
             tonic::Status,
         >;
     }
-    /// Finds the clients and subtrees that use a server's capacity. Added in version 0.4.0.
+    /// Finds the clients and subtrees that use a server's capacity.
     #[derive(Debug)]
     pub struct UsageServer<T> {
         inner: Arc<T>,
