@@ -5,11 +5,10 @@
 
 use quorate::Client;
 
-pub use crate::queue::{Found, Tag};
 use crate::{
     LockGuard, Result,
     lock::Lock,
-    queue::{HolderInfo, Label, Listeners, WaitEvent, WaitQueue},
+    queue::{Found, HolderInfo, Label, Listeners, Tag, WaitEvent, WaitQueue},
 };
 
 /// Returns a request for the mutex at `path`.

@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, future::join_all};
 use quorate::{Acl, ChangeReason, Client, DataEvent, Error, Node, Permissions, RetryPolicy, SessionId, clock::Clock};
-use quorate_recipes::discovery::{
-    Change, Discovery, DiscoveryError, HealthStatus, Instance, InstanceBuilder, LeastBusy, OnConflict, PayloadProfile,
-    Random, Registration, RegistrationState, Registry, RoundRobin, ServiceSummary, ServiceView, Status, Target,
+use quorate_recipes::{
+    discovery::{
+        Change, Discovery, DiscoveryError, HealthStatus, Instance, InstanceBuilder, LeastBusy, OnConflict,
+        PayloadProfile, Random, Registration, RegistrationState, Registry, RoundRobin, ServiceSummary, ServiceView,
+        Status, Target,
+    },
+    internal::find_ignoring_case,
 };
 use quorate_sidecar::testing::TestEnsemble;
 use quorate_testkit::{
@@ -1101,7 +1105,7 @@ async fn the_list_of_services_follows_instances_tags_and_nested_names() {
     let b = registry.register(payments("b", 8002).tag("blue").tag("x,y").status(Status::Down)).await.unwrap();
     let nested = registry.register(Instance::builder("Shop/cart").address("h").port(1)).await.unwrap();
     listed(r#"Shop 0/0 [];Shop/cart 1/1 [];payments 1/2 ["blue", "x,y"];"#).await;
-    assert_eq!(list.find_ignoring_case("SHOP").as_deref(), Some("Shop"));
+    assert_eq!(find_ignoring_case(&list, "SHOP").as_deref(), Some("Shop"));
 
     b.deregister().await.unwrap();
     nested.deregister().await.unwrap();

@@ -125,7 +125,7 @@ mod override_cache;
 mod registrar;
 mod running;
 mod shutdown;
-mod signals;
+pub(crate) mod signals;
 mod state;
 
 use std::{fmt::Display, future::IntoFuture, io, path::PathBuf, time::Duration};
@@ -136,8 +136,7 @@ use quorate::{Client, internal::check_process};
 use registrar::Registrar;
 pub use running::Running;
 use shutdown::{DEREGISTER_TIMEOUT, Shutdown};
-#[doc(hidden)]
-pub use signals::Signals;
+use signals::Signals;
 use state::SharedState;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 

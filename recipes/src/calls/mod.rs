@@ -85,43 +85,23 @@
 //!
 //! A view needs about 1 KiB per instance, and `.filter` restricts it. `quorate_recipes::discovery` has the strategies.
 
-#[doc(hidden)]
-mod attempts;
+pub(crate) mod attempts;
 mod body;
 mod ejection;
 #[cfg(feature = "grpc")]
-mod grpc;
+pub(crate) mod grpc;
 #[cfg(feature = "http")]
-mod http;
-#[doc(hidden)]
-mod outcome;
-#[doc(hidden)]
-mod recipient;
-mod trace;
+pub(crate) mod http;
+pub(crate) mod outcome;
+pub(crate) mod recipient;
+pub(crate) mod trace;
 
 use std::{error::Error, iter::successors, time::Duration};
 
 #[cfg(feature = "grpc")]
-pub use grpc::{Grpc, forbid_retry};
+pub use grpc::Grpc;
 #[cfg(feature = "http")]
 pub use http::{Http, services::HttpServices};
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub use trace::send_traced;
-
-/// For the starter's forwarding, which is another transport. It is not a stable API.
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub mod internal {
-    pub use super::{
-        attempts::{Attempt, Call, Calls, Limits},
-        http::{FORWARDED, split},
-        outcome::{Outcome, RetryMode},
-        recipient::{INTERRUPTED, OTHER_SERVICE, RECIPIENT, name_recipient},
-        trace::{inject, record_http_status},
-    };
-    pub use crate::discovery::{Route, SERVICE_KEY};
-}
 
 /// Marks a call as safe to process more than once, so that it can be retried on another instance when its outcome is
 /// unknown. Insert it into the extensions of the request. The attempts of a marked call can overlap, and a slow one can

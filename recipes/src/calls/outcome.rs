@@ -11,11 +11,17 @@ pub enum Outcome {
     /// The instance responded, possibly with a client error.
     Success,
     /// The instance responded with a server error.
-    ServerError { retry_after: Duration },
+    ServerError {
+        /// The pause that the response asks for, or zero.
+        retry_after: Duration,
+    },
     /// The instance responded with a 503 that can also mean that its handler has timed out, and is still running.
     Unavailable,
     /// A proxy or the instance responded that something behind it has failed, where the work may still be running.
-    GatewayError { retry_after: Duration },
+    GatewayError {
+        /// The pause that the response asks for, or zero.
+        retry_after: Duration,
+    },
     /// The instance responded with an error that must not be retried: its own call has failed, or its work was interrupted.
     FinalError,
     /// The connection failed before anything was sent, or another service has refused the call at this address.
@@ -32,8 +38,11 @@ pub enum Outcome {
     TimedOut,
     /// The call failed for a reason other than the instance, such as the request body or a redirect target.
     Unrelated,
-    /// The caller has left, or another attempt has succeeded. The attempt is overdue if a healthy one would have finished.
-    Cancelled { is_overdue: bool },
+    /// The caller has left, or another attempt has succeeded.
+    Cancelled {
+        /// Whether a healthy attempt would have finished.
+        is_overdue: bool,
+    },
 }
 
 impl Outcome {
@@ -91,6 +100,7 @@ impl Outcome {
 /// When a call may be sent again although an instance may have processed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryMode {
+    /// For calls that may have an effect each time.
     Never,
     /// For `PUT` and `DELETE`. A slow or interrupted attempt can still take effect, and would then undo a later write.
     AfterFailure,
@@ -99,6 +109,7 @@ pub enum RetryMode {
 }
 
 impl RetryMode {
+    /// The mode of a request that is not marked as idempotent.
     #[cfg(feature = "http")]
     pub fn of_method(method: &http::Method) -> Self {
         if method.is_safe() {

@@ -17,6 +17,7 @@ pub const OTHER_SERVICE: &str = "service";
 /// The header of an error response after interrupted work, whichever status the handler has chosen.
 pub const INTERRUPTED: &str = "quorate-interrupted";
 
+/// Sets the [`RECIPIENT`] header, if the instance asks for it.
 pub fn name_recipient(headers: &mut HeaderMap, instance: &Instance) {
     if let Some(service) = instance.metadata(SERVICE_KEY)
         && let Ok(value) = HeaderValue::from_bytes(format!("{} {service}", instance.uri()).as_bytes())

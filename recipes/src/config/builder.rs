@@ -144,23 +144,6 @@ impl ConfigBuilder {
         self
     }
 
-    /// Adds a document as [defaults](ConfigBuilder::defaults), whatever its condition.
-    #[cfg(feature = "config-files")]
-    #[doc(hidden)]
-    pub fn document(mut self, document: super::files::Document) -> Self {
-        self.defaults.push(Defaults::Document(document));
-        self
-    }
-
-    /// Reads these contexts, the last with the highest precedence, instead of those that follow from the application and
-    /// the profiles. Defaults that are added later override them.
-    #[doc(hidden)]
-    pub fn contexts(mut self, paths: impl IntoIterator<Item = String>) -> Self {
-        self.defaults.extend(paths.into_iter().map(Defaults::Context));
-        self.places_contexts = true;
-        self
-    }
-
     /// Adds environment variables that override all contexts and any variables added earlier.
     pub fn override_with(mut self, env: Env) -> Self {
         self.env.push(env);
@@ -231,13 +214,6 @@ impl ConfigBuilder {
     /// ```
     pub fn optional(mut self) -> Self {
         self.is_optional = true;
-        self
-    }
-
-    /// Sets whether a context that the client may not read has no settings until it may, instead of failing the start.
-    #[doc(hidden)]
-    pub fn skip_denied(mut self, skip: bool) -> Self {
-        self.skips_denied = skip;
         self
     }
 
@@ -319,6 +295,27 @@ impl ConfigBuilder {
         let inner = Inner { remote: Some(remote), contexts: self.contexts, state, subscribers };
         Ok(Config { inner: Arc::new(inner) })
     }
+}
+
+/// Adds a document as [defaults](ConfigBuilder::defaults), whatever its condition.
+#[cfg(feature = "config-files")]
+pub fn with_document(mut builder: ConfigBuilder, document: super::files::Document) -> ConfigBuilder {
+    builder.defaults.push(Defaults::Document(document));
+    builder
+}
+
+/// Reads these contexts, the last with the highest precedence, instead of those that follow from the application and
+/// the profiles. Defaults that are added later override them.
+pub fn with_contexts(mut builder: ConfigBuilder, paths: impl IntoIterator<Item = String>) -> ConfigBuilder {
+    builder.defaults.extend(paths.into_iter().map(Defaults::Context));
+    builder.places_contexts = true;
+    builder
+}
+
+/// Sets whether a context that the client may not read has no settings until it may, instead of failing the start.
+pub fn skip_denied(mut builder: ConfigBuilder, skip: bool) -> ConfigBuilder {
+    builder.skips_denied = skip;
+    builder
 }
 
 impl IntoFuture for ConfigBuilder {

@@ -25,7 +25,6 @@ pub(super) const NO_PROFILE: &str = "default";
 ///
 /// # Errors
 /// Returns an error if the name is empty, is a list or an expression, or has surrounding whitespace.
-#[doc(hidden)]
 pub fn check_profile(name: &str) -> Result<(), ConfigError> {
     if name.is_empty() || name.trim() != name || name.contains([',', '!', '&', '|', '(', ')']) {
         return Err(ConfigError::ProfileName { profile: name.to_owned() });

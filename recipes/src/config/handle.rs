@@ -83,27 +83,6 @@ impl Config {
         self.nodes().iter().map(|context| context.path.clone()).collect()
     }
 
-    /// The application and the profile of one of the [contexts](Config::contexts).
-    #[doc(hidden)]
-    pub fn context_name(&self, context: &str) -> Option<(String, Option<String>)> {
-        let contexts = &self.inner.contexts;
-        let name = context.strip_prefix(&contexts.path("", None))?;
-        [&contexts.application, &contexts.default_context].into_iter().find_map(|application| {
-            let profile = match name.strip_prefix(application)? {
-                "" => None,
-                rest => Some(rest.strip_prefix(&contexts.separator)?.to_owned()),
-            };
-            Some((application.clone(), profile))
-        })
-    }
-
-    /// The keys and values that one of the [contexts](Config::contexts) stores, including overridden ones, sorted by
-    /// key. Placeholders are not resolved, and invalid UTF-8 is replaced.
-    #[doc(hidden)]
-    pub fn stored(&self, context: &str) -> Vec<(String, String)> {
-        self.nodes().iter().find(|one| one.path == context).map(Context::settings).unwrap_or_default()
-    }
-
     pub(super) fn nodes(&self) -> Arc<[Context]> {
         self.inner.state.borrow().contexts.clone()
     }
@@ -232,4 +211,23 @@ impl Config {
             subscriber.close();
         }
     }
+}
+
+/// The application and the profile of one of the [contexts](Config::contexts).
+pub fn context_name(config: &Config, context: &str) -> Option<(String, Option<String>)> {
+    let contexts = &config.inner.contexts;
+    let name = context.strip_prefix(&contexts.path("", None))?;
+    [&contexts.application, &contexts.default_context].into_iter().find_map(|application| {
+        let profile = match name.strip_prefix(application)? {
+            "" => None,
+            rest => Some(rest.strip_prefix(&contexts.separator)?.to_owned()),
+        };
+        Some((application.clone(), profile))
+    })
+}
+
+/// The keys and values that one of the [contexts](Config::contexts) stores, including overridden ones, sorted by
+/// key. Placeholders are not resolved, and invalid UTF-8 is replaced.
+pub fn stored_settings(config: &Config, context: &str) -> Vec<(String, String)> {
+    config.nodes().iter().find(|one| one.path == context).map(Context::settings).unwrap_or_default()
 }

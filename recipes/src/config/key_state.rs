@@ -29,7 +29,6 @@ pub struct KeyStates<'a> {
 }
 
 /// What a stored value does in a replica. A later variant needs more attention.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
@@ -208,29 +207,24 @@ impl fmt::Display for KeySummary<'_> {
     }
 }
 
-impl ReplicaReport {
-    /// Whether the replica binds a key that the edit with this revision has set. Returns `None` if it has not reported
-    /// that.
-    #[doc(hidden)]
-    pub fn binds(&self, key: &str, revision: u64) -> Option<bool> {
-        KeyStates::new(self).binds(&Key::parse(key), revision)
-    }
+/// Whether the replica binds a key that the edit with this revision has set. Returns `None` if it has not reported
+/// that.
+pub fn binds_key(report: &ReplicaReport, key: &str, revision: u64) -> Option<bool> {
+    KeyStates::new(report).binds(&Key::parse(key), revision)
+}
 
-    /// What the value of a key in one of the `edited` contexts does in this replica, once it has applied the edit with
-    /// this revision. Returns `None` if it has not reported that.
-    #[doc(hidden)]
-    pub fn effect(&self, key: &str, edited: &[String], revision: u64) -> Option<Effect> {
-        KeyStates::new(self).effect(&Key::parse(key), |context| edited.contains(context), revision)
-    }
+/// What the value of a key in one of the `edited` contexts does in a replica, once it has applied the edit with
+/// this revision. Returns `None` if it has not reported that.
+pub fn effect_of_key(report: &ReplicaReport, key: &str, edited: &[String], revision: u64) -> Option<Effect> {
+    KeyStates::new(report).effect(&Key::parse(key), |context| edited.contains(context), revision)
+}
 
-    /// Why a replica that has accepted the current revision uses another value for some key.
-    #[doc(hidden)]
-    pub fn deviation(&self) -> Option<Effect> {
-        let UnboundKeys { overridden, unread, .. } = self.unbound.as_ref()?;
-        match self.state {
-            ReplicaState::Applied if !overridden.is_empty() => Some(Effect::Overridden),
-            ReplicaState::Applied if !unread.is_empty() => Some(Effect::NeedsRestart),
-            _ => None,
-        }
+/// Why a replica that has accepted the current revision uses another value for some key.
+pub fn deviation(report: &ReplicaReport) -> Option<Effect> {
+    let UnboundKeys { overridden, unread, .. } = report.unbound.as_ref()?;
+    match report.state {
+        ReplicaState::Applied if !overridden.is_empty() => Some(Effect::Overridden),
+        ReplicaState::Applied if !unread.is_empty() => Some(Effect::NeedsRestart),
+        _ => None,
     }
 }

@@ -89,13 +89,6 @@ impl<T> LiveBuilder<T> {
         Self { config, prefix: prefix.to_owned(), checks: Vec::new(), is_used: true }
     }
 
-    /// Only validates changes for the next start, so that the replica's report does not count them as in use.
-    #[doc(hidden)]
-    pub fn for_next_start(mut self) -> Self {
-        self.is_used = false;
-        self
-    }
-
     /// Accepts only values for which `check` returns true or `Ok`. The error of a `Result<(), E>` is reported. `check`
     /// runs in the configuration's task and should be fast. If it panics, the value is rejected.
     ///
@@ -109,6 +102,12 @@ impl<T> LiveBuilder<T> {
         }));
         self
     }
+}
+
+/// Only validates changes for the next start, so that the replica's report does not count them as in use.
+pub fn for_next_start<T>(mut builder: LiveBuilder<T>) -> LiveBuilder<T> {
+    builder.is_used = false;
+    builder
 }
 
 impl<T: DeserializeOwned + Send + Sync + 'static> IntoFuture for LiveBuilder<T> {

@@ -318,7 +318,7 @@ mod tests {
         changes.extend([change(0, "a", Some(&"x".repeat(1_000_000))), change(0, "z", Some("${y:1}"))]);
 
         let full = merger.apply(changes, 1);
-        assert!(full.value_error("k4").unwrap().contains("4 MiB"));
+        assert!(crate::config::snapshot::value_error(&full, "k4").unwrap().contains("4 MiB"));
         assert_eq!(full.text("z"), Some("1"));
 
         assert!(merger.apply(vec![change(0, "k0", None)], 2).text("k4").is_some());

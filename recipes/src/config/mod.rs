@@ -120,28 +120,28 @@
 //! | The encoding of a properties file | Latin-1 | UTF-8. A key or value with invalid bytes is rejected, and comments may contain any. |
 
 mod bind;
-mod builder;
-mod contexts;
+pub(crate) mod builder;
+pub(crate) mod contexts;
 mod defaults;
-mod editing;
+pub(crate) mod editing;
 mod env;
 mod error;
 #[cfg(feature = "config-files")]
 pub mod files;
-mod handle;
+pub(crate) mod handle;
 mod history_error;
 mod key;
-mod key_state;
+pub(crate) mod key_state;
 mod layers;
-mod live;
+pub(crate) mod live;
 mod merger;
 mod nodes;
 mod placeholders;
 mod random;
-mod report;
+pub(crate) mod report;
 mod reporter;
 mod service_links;
-mod snapshot;
+pub(crate) mod snapshot;
 mod suggestions;
 mod unbound;
 mod updater;
@@ -149,7 +149,7 @@ mod usage;
 mod values;
 
 pub use builder::ConfigBuilder;
-pub use contexts::{Precedence, check_profile};
+pub use contexts::Precedence;
 pub use editing::{
     change::KeyChange,
     edit::Edit,
@@ -157,17 +157,12 @@ pub use editing::{
     secrets::{MASK, mask},
     warnings::EditWarning,
 };
-#[cfg(feature = "config-files")]
-#[doc(hidden)]
-pub use editing::{export, import};
 pub use env::Env;
 pub use error::{BindError, ConfigError};
 pub use handle::Config;
 pub use history_error::{HistoryError, HistoryWarning};
-#[doc(hidden)]
-pub use key_state::{Effect, KeyState, KeyStates, KeySummary};
 pub use live::{ConfigEvent, Live, LiveBuilder, Validation};
-pub use report::{Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports, report_changes};
+pub use report::{Rejection, ReplicaReport, ReplicaState, UnboundKeys, applications, replica_reports};
 pub use snapshot::{ConfigChange, ConfigSnapshot, Origin, Setting};
 
 pub use crate::mirror::Freshness;

@@ -141,12 +141,11 @@ impl Rejection {
         let reason = error.to_string().chars().take(REASON_MAX).collect();
         Self { prefix: prefix.to_owned(), revision, applied_revision, reason, keys: fits.then_some(keys) }
     }
+}
 
-    /// Whether a key is at or below the rejected prefix.
-    #[doc(hidden)]
-    pub fn covers(&self, key: &str) -> bool {
-        Key::parse(key).starts_with(&Key::parse(&self.prefix))
-    }
+/// Whether a key is at or below the rejected prefix.
+pub fn covers_key(rejection: &Rejection, key: &str) -> bool {
+    Key::parse(key).starts_with(&Key::parse(&rejection.prefix))
 }
 
 /// The parent of an application's reports, or of all applications' parents.
@@ -227,7 +226,6 @@ async fn read_reports(client: &Client, root: &str, application: Option<&str>) ->
 /// Returns a stream that yields whenever the result of [`replica_reports`] or [`applications`] may have changed. It
 /// yields once at the start, and finishes when the client is closed. It covers what the client may read when the stream is
 /// first polled.
-#[doc(hidden)]
 pub fn report_changes(client: &Client, root: &str) -> impl Stream<Item = ()> + Send + use<> {
     let changes = |root: String| {
         let client = client.clone();

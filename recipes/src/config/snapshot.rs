@@ -259,13 +259,6 @@ impl ConfigSnapshot {
         self.entry(key).map(Entry::setting)
     }
 
-    /// Why a key that is set has no [value](Setting::value).
-    #[doc(hidden)]
-    pub fn value_error(&self, key: &str) -> Option<String> {
-        let key = self.locate(key);
-        Some(self.screen(&key, self.at(&key)?.value.as_ref().err()?.to_string()))
-    }
-
     pub(super) fn entry(&self, key: &str) -> Option<&Entry> {
         self.at(&self.locate(key)).or_else(|| self.at(&split_key(key)?).filter(|entry| entry.is_variable()))
     }
@@ -368,6 +361,12 @@ impl ConfigSnapshot {
         }
         change
     }
+}
+
+/// Why a key that is set has no [value](Setting::value).
+pub fn value_error(snapshot: &ConfigSnapshot, key: &str) -> Option<String> {
+    let key = snapshot.locate(key);
+    Some(snapshot.screen(&key, snapshot.at(&key)?.value.as_ref().err()?.to_string()))
 }
 
 #[cfg(test)]

@@ -11,7 +11,12 @@ use quorate::{Client, Declared};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{ConfigChange, ConfigError, ConfigSnapshot, merger::Merger, nodes::Context, report::Rejection};
+use super::{
+    ConfigChange, ConfigError, ConfigSnapshot,
+    merger::Merger,
+    nodes::Context,
+    report::{Rejection, covers_key},
+};
 use crate::mirror::{Mirror, Step, run_blocking};
 
 /// The number of keys that the log names for one change.
@@ -152,7 +157,7 @@ impl Updater {
     fn log_accepted(&mut self, ConfigChange { added, changed, removed, revision }: ConfigChange) {
         let rejections: Vec<_> = self.subscribers.current().iter().filter_map(|live| live.rejection()).collect();
         self.unlogged.extend([changed, added, removed].concat());
-        let is_rejected = |key: &String| rejections.iter().any(|rejection| rejection.covers(key));
+        let is_rejected = |key: &String| rejections.iter().any(|rejection| covers_key(rejection, key));
         let (rejected, mut keys): (Vec<_>, Vec<_>) = take(&mut self.unlogged).into_iter().partition(is_rejected);
         self.unlogged.extend(rejected);
         let count = keys.len();

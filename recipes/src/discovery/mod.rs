@@ -46,30 +46,27 @@
 //! service, and the `calls` module (features `grpc` and `http`) calls a service by name and ejects failing instances.
 
 // Each module imports only those before it: instance, target, error, deletion, endpoints, registration and view, balancing.
-mod balancing;
+pub(crate) mod balancing;
 mod deletion;
 mod endpoints;
 mod error;
-mod instance;
-mod registration;
+pub(crate) mod instance;
+pub(crate) mod registration;
 mod target;
-mod view;
+pub(crate) mod view;
 
 use std::sync::Arc;
 
 #[cfg(any(feature = "grpc", feature = "http"))]
-#[doc(hidden)]
-pub use balancing::Route;
+pub(crate) use balancing::Route;
 pub use balancing::{Balancer, Candidates, LeastBusy, Pick, Random, RequestHead, RoundRobin, Strategy};
 #[cfg(any(feature = "grpc", feature = "http"))]
 pub(crate) use endpoints::{breaker, stats::EndpointStats};
 pub use error::{DiscoveryError, NoInstances};
-#[doc(hidden)]
-pub use instance::AddressHints;
+use instance::AddressHints;
 pub(crate) use instance::key::CANDIDACIES;
 #[cfg(any(feature = "grpc", feature = "http"))]
-#[doc(hidden)]
-pub use instance::key::SERVICE as SERVICE_KEY;
+pub(crate) use instance::key::SERVICE as SERVICE_KEY;
 pub use instance::{
     Instance, InstanceBuilder, InstanceError, Listener, Payload, PayloadProfile, ServiceType, Status, UriSpec,
     UriSpecError,

@@ -46,8 +46,8 @@ impl Target {
         Self(Kind::Key(key.to_string()))
     }
 
-    #[doc(hidden)]
-    pub fn is_role(&self) -> bool {
+    #[cfg(any(feature = "grpc", feature = "http"))]
+    pub(crate) fn is_role(&self) -> bool {
         matches!(self.0, Kind::Role(_))
     }
 }

@@ -70,7 +70,7 @@
 mod control;
 mod decision;
 mod history;
-mod listing;
+pub(crate) mod listing;
 mod live;
 mod markers;
 mod record;
@@ -89,7 +89,7 @@ use std::{
 
 pub use control::{ControlError, JobControl};
 use jiff::Timestamp;
-pub use listing::{JobFinder, JobInfo, is_job_lock};
+pub use listing::{JobFinder, JobInfo};
 pub use live::JobSettings;
 use live::LiveTiming;
 use quorate::Client;

@@ -186,7 +186,7 @@ impl From<LockError> for tonic::Status {
             _ => tonic::Code::Internal,
         };
         let status = Self::new(code, error.public_message());
-        if code == tonic::Code::DeadlineExceeded { crate::calls::forbid_retry(status) } else { status }
+        if code == tonic::Code::DeadlineExceeded { crate::calls::grpc::forbid_retry(status) } else { status }
     }
 }
 

@@ -133,7 +133,6 @@ impl Supervisor {
 
 /// Checks that `runtime` runs a new task within one session timeout. If it does not, returns that timeout, and a task
 /// that finishes when the runtime is no longer blocked.
-#[doc(hidden)]
 pub async fn check_runtime(client: &Client, runtime: &Handle) -> Option<(Duration, JoinHandle<()>)> {
     let limit = session_timeout(client);
     let mut probe = runtime.spawn(async {});

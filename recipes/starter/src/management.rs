@@ -24,6 +24,7 @@ use axum::{
 use quorate::{CancellationToken, Client};
 use quorate_recipes::{
     app::{Health, NotReady, Running},
+    internal::check_runtime,
     task::{self, TaskKind, TaskStatus},
 };
 use serde_json::{Value, json};
@@ -125,7 +126,7 @@ impl Drop for Management {
 async fn watch_runtime(runtime: Handle, client: Client, shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let Some((waited, probe)) = task::check_runtime(&client, &runtime).await else { continue };
+        let Some((waited, probe)) = check_runtime(&client, &runtime).await else { continue };
         let noticed = Instant::now();
         shared.is_blocked.store(true, Relaxed);
         tracing::error!(?waited, "the service's runtime is blocked; move blocking work to `spawn_blocking`");

@@ -8,7 +8,10 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use quorate_recipes::{Target, calls::internal::INTERRUPTED, request::RequestRecord};
+use quorate_recipes::{
+    Target,
+    internal::{RequestRecord, calls::INTERRUPTED},
+};
 
 use crate::{Problem, RoleError, problem::grpc_error};
 

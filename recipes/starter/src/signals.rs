@@ -4,7 +4,7 @@
 
 use std::{future::pending, io, process, thread, time::Duration};
 
-use quorate_recipes::{CancellationToken, app};
+use quorate_recipes::{CancellationToken, internal};
 use tokio::{
     runtime,
     sync::{oneshot, watch},
@@ -26,7 +26,7 @@ impl Signals {
         let (report, installed) = oneshot::channel();
         thread::Builder::new().name("quorate-signals".into()).spawn(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build();
-            match runtime.and_then(|runtime| Ok((runtime.block_on(async { app::Signals::listen() })?, runtime))) {
+            match runtime.and_then(|runtime| Ok((runtime.block_on(async { internal::Signals::listen() })?, runtime))) {
                 Ok((signals, runtime)) => {
                     drop(report.send(Ok(())));
                     runtime.block_on(handle(signals, stop, current));
@@ -44,7 +44,7 @@ impl Signals {
     }
 }
 
-async fn handle(mut signals: app::Signals, stop: CancellationToken, limit: watch::Receiver<Duration>) {
+async fn handle(mut signals: internal::Signals, stop: CancellationToken, limit: watch::Receiver<Duration>) {
     let mut owner = limit.clone();
     let shutdown = async {
         signals.next().await;

@@ -16,7 +16,9 @@ use std::{
 use axum::{Router, response::Redirect, routing::get};
 use process::{Process, http};
 use quorate::Client;
-use quorate_recipes::{Discovery, Instance, Registry, config::replica_reports, discovery::RoundRobin};
+use quorate_recipes::{
+    Discovery, Instance, Registry, config::replica_reports, discovery::RoundRobin, internal::covers_key,
+};
 use quorate_sidecar::testing::{TestEnsemble, TestEnsembleBuilder};
 use quorate_testkit::{
     timeouts,
@@ -550,7 +552,7 @@ async fn changes_that_would_fail_the_next_start_are_rejected() {
         store(&client, key, value).await;
         eventually(key, async || {
             let reports = replica_reports(&client, "/config", None).await.unwrap();
-            reports.iter().flat_map(|report| &report.rejected).any(|rejection| rejection.covers(key))
+            reports.iter().flat_map(|report| &report.rejected).any(|rejection| covers_key(rejection, key))
         })
         .await;
     }

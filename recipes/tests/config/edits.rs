@@ -1,6 +1,9 @@
 //! Edits with expected values, overlays and edits of several contexts.
 
-use quorate_recipes::config::{Config, ConfigError};
+use quorate_recipes::{
+    config::{Config, ConfigError},
+    internal::stored_settings,
+};
 
 use super::{client, ensemble, orders, put, soon};
 
@@ -23,12 +26,12 @@ async fn an_edit_with_expected_values_is_checked_against_the_ensemble() {
 
     let Err(ConfigError::Mismatch { current: values, .. }) = outdated.commit().await else { panic!("no mismatch") };
     assert_eq!(values, [("host".to_owned(), None), ("pool.max-size".to_owned(), Some("2".to_owned()))]);
-    assert_eq!(config.stored("/config/orders"), pairs(&[("pool.maxSize", "2")]));
+    assert_eq!(stored_settings(&config, "/config/orders"), pairs(&[("pool.maxSize", "2")]));
 
     let before = config.revision();
     let revision = current.commit().await.unwrap();
     assert_eq!(soon("a change", config.changed_since(before)).await.unwrap().revision(), revision);
-    assert_eq!(config.stored("/config/orders"), pairs(&[("other", "x"), ("pool.maxSize", "3")]));
+    assert_eq!(stored_settings(&config, "/config/orders"), pairs(&[("other", "x"), ("pool.maxSize", "3")]));
 }
 
 #[quorate_testkit::test]
@@ -67,13 +70,16 @@ async fn overlays_of_two_contexts_replace_lists_in_one_transaction() {
 
     let keys: Vec<_> = preview.iter().map(|change| &*change.key).collect();
     assert_eq!(keys, ["hosts[0]", "hosts[1]", "ports[0]", "ports.0", "ports.1", "p"]);
-    assert_eq!(config.stored("/config/orders"), pairs(&[("hosts[0]", "c"), ("kept", "1"), ("ports[0]", "3")]));
+    assert_eq!(
+        stored_settings(&config, "/config/orders"),
+        pairs(&[("hosts[0]", "c"), ("kept", "1"), ("ports[0]", "3")])
+    );
     for path in ["/config/orders/hosts[0]", "/config/orders,prod/p"] {
         assert_eq!(client.get(path).await.unwrap().stat.mzxid, revision);
     }
 
     config.edit().set("kept", 1).remove_others().commit().await.unwrap();
-    assert_eq!(config.stored("/config/orders"), pairs(&[("kept", "1")]));
+    assert_eq!(stored_settings(&config, "/config/orders"), pairs(&[("kept", "1")]));
     let large = config.edit().set("large", "x".repeat(1 << 20)).commit().await;
     assert!(matches!(large, Err(ConfigError::TooLarge { .. })), "{large:?}");
 }
@@ -106,7 +112,7 @@ async fn spellings_of_one_key_do_not_replace_each_other_silently() {
         .commit()
         .await
         .unwrap();
-    assert_eq!(config.stored("/config/orders"), pairs(&[("codes.1", "3"), ("max-size", "2")]));
+    assert_eq!(stored_settings(&config, "/config/orders"), pairs(&[("codes.1", "3"), ("max-size", "2")]));
     assert!(client.exists("/config/orders/codes").await.unwrap().is_none());
 }
 
@@ -120,7 +126,7 @@ async fn the_last_call_for_any_spelling_of_a_key_wins() {
     let edit = config.edit().set("maxSize", 1).set("max-size", 2).set("minSize", 1).remove("min-size");
     edit.set("tls.v1-2", "on").commit().await.unwrap();
 
-    assert_eq!(config.stored("/config/orders"), pairs(&[("max-size", "2"), ("tls.v1_2", "on")]));
+    assert_eq!(stored_settings(&config, "/config/orders"), pairs(&[("max-size", "2"), ("tls.v1_2", "on")]));
 }
 
 #[quorate_testkit::test]

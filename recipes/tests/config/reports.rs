@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use quorate::{Acl, Client, Permissions};
-use quorate_recipes::config::{
-    Config, KeyStates, KeySummary, ReplicaReport, ReplicaState, applications, replica_reports,
+use quorate_recipes::{
+    config::{Config, ReplicaReport, ReplicaState, applications, replica_reports},
+    internal::{KeyStates, KeySummary, covers_key},
 };
 use quorate_testkit::timeouts;
 
@@ -46,7 +47,7 @@ async fn a_replica_reports_what_it_applied_and_why_it_rejected() {
     let rejected = reports_when(&operator, only(ReplicaState::Rejected)).await.remove(0).rejected.remove(0);
     assert_eq!((rejected.revision, rejected.applied_revision), (revision, applied.revision));
     assert!(rejected.reason.contains("pool.max") && !rejected.reason.contains("hunter2"), "{rejected:?}");
-    assert!(rejected.covers("Pool.max") && !rejected.covers("pools"));
+    assert!(covers_key(&rejected, "Pool.max") && !covers_key(&rejected, "pools"));
 
     // The report follows the replica into a new session.
     ensemble.expire_session(applied.session).await.unwrap();

@@ -2,6 +2,7 @@
 
 use quorate_recipes::{
     Config,
+    internal::first_pending,
     job::{ControlError, JobControl, JobInfo, JobSettings},
 };
 
@@ -125,7 +126,7 @@ async fn a_live_schedule_follows_valid_changes_without_extra_runs() {
     set("cron", "often").await;
     eventually("the warning", async || logs::count(&["rejected new job settings", path]) == 1).await;
     let stored = JobInfo::read(&client, path).await.unwrap().unwrap();
-    assert_eq!(replica.job.next_due(run.due), stored.first_pending());
+    assert_eq!(replica.job.next_due(run.due), first_pending(&stored));
 
     let changed = SystemTime::now();
     set("cron", "* * * * * *").await;

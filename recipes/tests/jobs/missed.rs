@@ -2,6 +2,7 @@
 
 use quorate_recipes::{
     Config,
+    internal::first_pending,
     job::{JobControl, JobSettings},
 };
 use serde_json::{Value, json};
@@ -158,7 +159,7 @@ async fn a_job_that_was_off_for_several_due_times_is_not_overdue_and_does_not_ca
     create_daily(&client, "/job").await;
     start_switched_off(&client, "/job", "UTC").await.stop().await;
     let info = quorate_recipes::job::JobInfo::read(&client, "/job").await.unwrap().unwrap();
-    assert_eq!(info.first_pending(), None);
+    assert_eq!(first_pending(&info), None);
 
     assert_eq!(run_until_day(&client, "/job", daily(&client, "/job", 3, 24 + 4), 3).await, 0);
 

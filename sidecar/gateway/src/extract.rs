@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Body as _;
-use quorate_recipes::json_size::{VALUES_MAX, has_too_many_values};
+use quorate_recipes::internal::{VALUES_MAX, has_too_many_values};
 use quorate_sidecar::internal::gateway::{HttpCaller, Principal};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

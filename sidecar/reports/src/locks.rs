@@ -19,7 +19,7 @@ use quorate::{Admin, Client, EphemeralFilter};
 use quorate_recipes::{
     Result,
     inspect::{self, Access, Kind, Queue},
-    job,
+    internal::{is_job_lock, queues},
     lock::node_name,
     task::{self, TaskReport},
 };
@@ -110,7 +110,7 @@ pub async fn list(client: &Client, admin: &Admin, stuck_after: Duration) -> Resu
     for node in &mut nodes {
         node.path.drain(..namespace.len());
     }
-    let locks = stream::iter(inspect::queues(&nodes)).map(|queue| Lock::new(client, queue, stuck_after));
+    let locks = stream::iter(queues(&nodes)).map(|queue| Lock::new(client, queue, stuck_after));
     let mut locks: Vec<_> = locks.buffered(CONCURRENT_READS_MAX).try_collect().await?;
     locks.sort_by_key(|lock| lock.problem.is_none());
     Ok(Listing { locks, tasks: task::reports(&nodes) })
@@ -127,7 +127,7 @@ pub async fn read(client: &Client, path: &str, stuck_after: Duration) -> Result<
 
 pub(super) fn kind_of(queue: &Queue) -> &'static str {
     match queue.kind {
-        Kind::Mutex if job::is_job_lock(queue) => "job",
+        Kind::Mutex if is_job_lock(queue) => "job",
         Kind::Mutex => "lock",
         other => other.name(),
     }
@@ -137,7 +137,7 @@ pub(super) fn kind_of(queue: &Queue) -> &'static str {
 fn is_meant_to_last(queue: &Queue) -> bool {
     let is_election_word = |word: &str| ELECTION_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
     let has_election_word = || queue.path.split(|c: char| !c.is_ascii_alphabetic()).any(is_election_word);
-    kind_of(queue) == "job" || inspect::is_election(queue).unwrap_or_else(has_election_word)
+    kind_of(queue) == "job" || quorate_recipes::internal::is_election(queue).unwrap_or_else(has_election_word)
 }
 
 impl Lock {

@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 
 use quorate::{Admin, EphemeralFilter, SessionId, SessionInfo};
-use quorate_recipes::{Result, inspect};
+use quorate_recipes::{
+    Result,
+    internal::{instance_name, queues},
+};
 use serde::Serialize;
 
 use super::{locks::kind_of, problem::any_contains};
@@ -121,7 +124,7 @@ pub async fn describe(admin: &Admin, sessions: Vec<SessionInfo>) -> Result<Vec<S
         admin.ephemerals(EphemeralFilter::default().sequential().data(u32::MAX)),
     )?;
     let mut owned: HashMap<SessionId, Owned> = HashMap::new();
-    for queue in inspect::queues(&contenders) {
+    for queue in queues(&contenders) {
         let kind = kind_of(&queue);
         let mut waiters = 0;
         for entry in &queue.entries {
@@ -140,7 +143,7 @@ pub async fn describe(admin: &Admin, sessions: Vec<SessionInfo>) -> Result<Vec<S
     for node in nodes {
         let Some(session) = node.owner else { continue };
         let owned = owned.entry(session).or_default();
-        if let Some((service, id)) = inspect::instance_name(&node.path) {
+        if let Some((service, id)) = instance_name(&node.path) {
             owned.instances.push(OwnedInstance { service: service.into(), id: id.into() });
         }
         if owned.nodes.len() < NODES_MAX {

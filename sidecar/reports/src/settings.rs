@@ -5,10 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap, ops::Not};
 use quorate::{Client, Error, SessionId};
 use quorate_recipes::{
     Result,
-    config::{
-        self, Config, ConfigError, Effect, KeyState, KeyStates, KeySummary, Origin, Rejection, ReplicaReport,
-        ReplicaState,
-    },
+    config::{self, Config, ConfigError, Origin, Rejection, ReplicaReport, ReplicaState},
+    internal::{Effect, KeyState, KeyStates, KeySummary, context_name, deviation, stored_settings},
 };
 use serde::Serialize;
 
@@ -169,7 +167,7 @@ pub async fn report(client: &Client) -> Result<SettingsReport> {
         application.replicas += 1;
         application.pending += usize::from(report.state == ReplicaState::Pending);
         application.rejected += usize::from(report.state == ReplicaState::Rejected);
-        let effect = report.deviation();
+        let effect = deviation(&report);
         application.deviating += usize::from(effect.is_some());
         for profile in &report.profiles {
             if let Err(at) = application.profiles.binary_search(profile) {
@@ -230,7 +228,7 @@ pub fn contexts(config: &Config) -> Vec<Context> {
             Origin::Node { path: node } => node.strip_prefix(&path).is_some_and(|rest| rest.starts_with('/')),
             _ => false,
         };
-        let stored = config.stored(&path).into_iter();
+        let stored = stored_settings(config, &path).into_iter();
         let settings = stored.map(|(key, value)| Stored {
             overridden: !snapshot.origin(&key).is_none_or(is_own),
             key,
@@ -238,7 +236,7 @@ pub fn contexts(config: &Config) -> Vec<Context> {
             masked: false,
         });
         let settings = settings.collect();
-        let (application, profile) = config.context_name(&path).unwrap_or_default();
+        let (application, profile) = context_name(config, &path).unwrap_or_default();
         Context { path, application, profile, settings }
     };
     config.contexts().into_iter().map(context).collect()

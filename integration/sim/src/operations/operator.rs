@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures_util::future::join_all;
 use quorate::{Acl, Admin, EphemeralFilter, Error, Permissions};
 use quorate_integration::{checkers::holds::Holds, eventually::SOON};
-use quorate_recipes::inspect;
+use quorate_recipes::{inspect, internal::queues};
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
@@ -155,7 +155,7 @@ impl Operator {
                 self.holds.evicted(token);
             }
         };
-        join_all(inspect::queues(&nodes).into_iter().map(evict)).await;
+        join_all(queues(&nodes).into_iter().map(evict)).await;
         Ok(())
     }
 }

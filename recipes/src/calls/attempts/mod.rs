@@ -44,7 +44,9 @@ const TRIAL_HEAD_START: Duration = Duration::from_millis(100);
 
 /// The parameters of one attempt.
 pub struct Attempt<'a> {
+    /// The instance to call.
     pub pick: &'a Pick,
+    /// The span of the attempt.
     pub span: &'a Span,
     /// How long to read the response body before judging the attempt.
     pub(super) buffer_for: Duration,
@@ -52,11 +54,13 @@ pub struct Attempt<'a> {
 
 /// A call that can be sent to an instance.
 pub trait Call: Sync {
+    /// The result of an attempt, as the caller gets it.
     type Response: Send;
 
     /// The name of the operation in traces.
     fn operation(&self) -> &str;
 
+    /// What decides the choice of an instance.
     fn route(&self) -> Route<'_>;
 
     /// Sends the call and waits for the response.
@@ -80,6 +84,7 @@ pub trait Call: Sync {
 /// What the caller allows for one call.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
+    /// When the call may be sent again.
     pub retry: RetryMode,
     /// No attempt is retried after this time. The transport enforces it for the attempts in flight.
     pub deadline: Option<Instant>,
@@ -143,10 +148,12 @@ impl fmt::Debug for Calls {
 }
 
 impl Calls {
+    /// Uses the default options.
     pub fn new<S: Strategy>(balancer: &Balancer<S>) -> Self {
         Self { balancer: balancer.erased(), wait_up_to: Duration::ZERO, attempt_within: None, healthy_within: None }
     }
 
+    /// The view from which instances are picked.
     pub fn view(&self) -> &ServiceView {
         self.balancer.view()
     }

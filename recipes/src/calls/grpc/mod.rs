@@ -122,14 +122,6 @@ impl Grpc {
         self
     }
 
-    /// Opens new connections, with a newly customized endpoint, whenever `revision` returns another value.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn reconnect_on_change(mut self, revision: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        self.settings = Arc::new(Settings { revision: Some(Arc::new(revision)), ..Settings::clone(&self.settings) });
-        self
-    }
-
     async fn serve(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
         let timeout = deadline::of(&head.headers).or(self.default_timeout);
@@ -148,6 +140,13 @@ impl Grpc {
         let (response, pick) = result.map_err(|none| Status::unavailable(none.to_string()))?;
         Ok(response?.map(|body| Body::new(InFlightBody::new(body, pick))))
     }
+}
+
+/// Opens new connections, with a newly customized endpoint, whenever `revision` returns another value.
+#[must_use]
+pub fn reconnect_on_change(mut channel: Grpc, revision: impl Fn() -> u64 + Send + Sync + 'static) -> Grpc {
+    channel.settings = Arc::new(Settings { revision: Some(Arc::new(revision)), ..Settings::clone(&channel.settings) });
+    channel
 }
 
 impl Service<Request<Body>> for Grpc {
@@ -183,7 +182,6 @@ impl From<RoleError> for Status {
 }
 
 /// Marks the status of a failed call or of interrupted work, so that its caller does not retry it.
-#[doc(hidden)]
 pub fn forbid_retry(mut status: Status) -> Status {
     status.metadata_mut().insert(PUSHBACK, (-1).into());
     status

@@ -1,7 +1,7 @@
 //! A load-balancing middleware for reqwest.
 
 mod delivery;
-pub(super) mod services;
+pub(crate) mod services;
 
 use std::{
     sync::{Arc, Once},
@@ -33,7 +33,6 @@ use super::{
 use crate::discovery::{Balancer, Instance, RequestHead, Route, SERVICE_KEY, ServiceView, Strategy, Target};
 
 /// The header of a request that must not be forwarded. After forwarding, its value is the original caller's address.
-#[doc(hidden)]
 pub const FORWARDED: &str = "quorate-forwarded";
 
 /// A reqwest middleware that balances requests over the instances of a service. Created by [`Balancer::http`].
@@ -116,16 +115,7 @@ impl Http {
         self
     }
 
-    /// Declares that the client uses no proxy for instances, so that there is nothing to warn of.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn bypasses_proxy(self) -> Self {
-        self.proxy_check.call_once(|| {});
-        self
-    }
-
-    #[doc(hidden)]
-    pub fn view(&self) -> &ServiceView {
+    pub(crate) fn view(&self) -> &ServiceView {
         self.calls.view()
     }
 
@@ -179,6 +169,13 @@ impl Http {
             );
         }
     }
+}
+
+/// Declares that the client uses no proxy for instances, so that there is nothing to warn of.
+#[must_use]
+pub fn bypass_proxy(http: Http) -> Http {
+    http.proxy_check.call_once(|| {});
+    http
 }
 
 #[async_trait]

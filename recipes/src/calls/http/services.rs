@@ -28,12 +28,9 @@ use super::{Http, service_of};
 #[derive(Debug, Clone)]
 pub struct HttpServices(BTreeMap<String, Http>);
 
-impl HttpServices {
-    /// Returns the balancer that handles a URL.
-    #[doc(hidden)]
-    pub fn get(&self, url: &Url) -> Option<&Http> {
-        self.0.get(service_of(url)?)
-    }
+/// Returns the balancer that handles a URL.
+pub fn balancer_for<'a>(services: &'a HttpServices, url: &Url) -> Option<&'a Http> {
+    services.0.get(service_of(url)?)
 }
 
 impl FromIterator<Http> for HttpServices {
@@ -45,7 +42,7 @@ impl FromIterator<Http> for HttpServices {
 #[async_trait]
 impl Middleware for HttpServices {
     async fn handle(&self, request: Request, extensions: &mut Extensions, next: Next<'_>) -> Result<Response> {
-        match self.get(request.url()) {
+        match balancer_for(self, request.url()) {
             Some(http) => http.handle(request, extensions, next).await,
             None => next.run(request, extensions).await,
         }

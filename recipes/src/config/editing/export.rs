@@ -1,7 +1,7 @@
 //! Writes stored settings as a properties file, which an [import](super::import) returns to the same contexts.
 
 use crate::config::{
-    check_profile,
+    contexts::check_profile,
     files::{DEPTH_MAX, ON_PROFILE, properties::trimmed},
     key::{Key, is_activation},
 };

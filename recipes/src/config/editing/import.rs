@@ -19,6 +19,7 @@ use crate::config::{
     files::{
         FileError, FileSetting, Format, ON_PROFILE, Problem, document, format_of, parse_with, profiles, read_bytes,
     },
+    handle::stored_settings,
     key::{Key, is_activation},
 };
 
@@ -115,7 +116,7 @@ impl Import {
     pub fn plan(&self, config: &Config, prune: bool) -> Result<Plan, ConfigError> {
         let contexts = &config.inner.contexts;
         let stored = |profile: Profile| {
-            let settings = config.stored(&contexts.path(&contexts.application, profile.as_deref()));
+            let settings = stored_settings(config, &contexts.path(&contexts.application, profile.as_deref()));
             (profile, settings.into_iter().collect())
         };
         let stored: BTreeMap<Profile, BTreeMap<_, _>> = self.profiles().into_iter().map(stored).collect();

@@ -6,7 +6,7 @@ pub(super) mod change;
 pub(super) mod edit;
 #[cfg(feature = "config-files")]
 pub mod export;
-pub(super) mod history;
+pub(crate) mod history;
 #[cfg(feature = "config-files")]
 pub mod import;
 #[cfg(feature = "config-files")]

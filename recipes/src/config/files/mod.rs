@@ -13,10 +13,9 @@
 //! ```
 
 pub(super) mod profiles;
-#[doc(hidden)]
-pub mod properties;
+pub(crate) mod properties;
 mod toml;
-mod tree;
+pub(crate) mod tree;
 mod yaml;
 
 use std::{
@@ -29,8 +28,6 @@ use std::{
 
 use quorate_common::text::{self, Undecodable};
 
-#[doc(hidden)]
-pub use self::tree::read_tree;
 use super::key::{Key, is_activation};
 
 /// The maximum size of a file.
@@ -81,8 +78,7 @@ pub struct Document {
 
 impl Document {
     /// Whether the document applies with these profiles.
-    #[doc(hidden)]
-    pub fn is_active(&self, profiles: &[String]) -> bool {
+    pub(crate) fn is_active(&self, profiles: &[String]) -> bool {
         let matches = |expression: &FileSetting| profiles::matches(&expression.value, profiles) == Some(true);
         self.on_profile.is_empty() || self.on_profile.iter().any(matches)
     }
@@ -135,8 +131,7 @@ impl FileError {
     }
 
     /// Whether the file does not exist.
-    #[doc(hidden)]
-    pub fn is_not_found(&self) -> bool {
+    fn is_not_found(&self) -> bool {
         self.source.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 }

@@ -24,14 +24,12 @@ use super::{
 const DRAWS_MAX: usize = 4;
 
 /// What is known of the request that an instance is picked for.
-#[doc(hidden)]
 #[derive(Clone, Copy, Default)]
-#[cfg_attr(
-    not(any(feature = "grpc", feature = "http")),
-    expect(unreachable_pub, reason = "only those features export it")
-)]
+#[cfg_attr(not(feature = "http"), allow(unreachable_pub, reason = "only that feature exports it"))]
 pub struct Route<'a> {
+    /// The role or key that the request is addressed to.
     pub target: Option<&'a Target>,
+    /// What a strategy can see of the request.
     pub request: Option<RequestHead<'a>>,
 }
 

@@ -23,7 +23,6 @@ const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// What decides between the addresses of this host.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct AddressHints {
     /// The addresses that the instance has registered, the newest first.
     pub registered: Vec<String>,

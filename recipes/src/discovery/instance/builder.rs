@@ -247,8 +247,11 @@ impl InstanceBuilder {
     }
 
     /// Builds the instance for a known ensemble. This method is cancel safe.
-    #[doc(hidden)]
-    pub async fn build_with(self, profile: &PayloadProfile, hints: &AddressHints) -> Result<Instance, InstanceError> {
+    pub(crate) async fn build_with(
+        self,
+        profile: &PayloadProfile,
+        hints: &AddressHints,
+    ) -> Result<Instance, InstanceError> {
         if let Some(error) = self.error {
             return Err(error);
         }

@@ -1,7 +1,7 @@
 //! The description of a service instance, and its encoding in a node.
 
 mod address;
-mod advertise;
+pub(crate) mod advertise;
 mod builder;
 mod error;
 pub(super) mod json;
@@ -11,7 +11,8 @@ mod uri;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-pub use advertise::{AddressHints, Listener};
+pub(super) use advertise::AddressHints;
+pub use advertise::Listener;
 pub use builder::InstanceBuilder;
 pub use error::InstanceError;
 use packed::PackedPayload;
@@ -291,19 +292,13 @@ impl Instance {
     /// A weight is a whole number, such as `5`, `5.0` or `1e3`. A missing weight counts as 1. So does any other value, with
     /// a warning in the logs of the instance and of its callers.
     pub fn weight(&self) -> u32 {
-        self.metadata(key::WEIGHT).and_then(Self::parse_weight).unwrap_or(1)
-    }
-
-    #[doc(hidden)]
-    pub fn parse_weight(text: &str) -> Option<u32> {
-        let number: f64 = text.trim().parse().ok()?;
-        Some(number as u32).filter(|weight| f64::from(*weight) == number)
+        self.metadata(key::WEIGHT).and_then(parse_weight).unwrap_or(1)
     }
 
     /// Warns of an invalid weight, unless the previous version of the instance had it too.
     pub(super) fn check_weight(&self, previous: Option<&Self>) {
         if let Some(weight) = self.metadata(key::WEIGHT)
-            && Self::parse_weight(weight).is_none()
+            && parse_weight(weight).is_none()
             && previous.and_then(|previous| previous.metadata(key::WEIGHT)) != Some(weight)
         {
             tracing::warn!(
@@ -394,8 +389,7 @@ impl Instance {
 
     /// Host and port of its URI.
     #[cfg(any(feature = "grpc", feature = "http"))]
-    #[doc(hidden)]
-    pub fn destination(&self) -> Option<(String, u16)> {
+    pub(crate) fn destination(&self) -> Option<(String, u16)> {
         let uri: http::Uri = self.uri().parse().ok()?;
         let port = uri.port_u16().or_else(|| match uri.scheme_str() {
             Some("https") => Some(443),
@@ -428,6 +422,12 @@ impl Instance {
             self.enabled = status == Status::Up;
         }
     }
+}
+
+/// Parses a whole number, which may be written with a fraction, such as `2.0`.
+pub fn parse_weight(text: &str) -> Option<u32> {
+    let number: f64 = text.trim().parse().ok()?;
+    Some(number as u32).filter(|weight| f64::from(*weight) == number)
 }
 
 /// Other clients may use keys such as `tag.1` for something else, so only a value with a comma counts.

@@ -4,7 +4,7 @@
 
 mod edits;
 pub(crate) mod overrides;
-mod registry;
+pub(crate) mod registry;
 mod state;
 mod task;
 
@@ -206,35 +206,6 @@ impl Registration {
         });
     }
 
-    /// Overrides the status as [`Registry::set_status`] does, but writes it in the background, so that it needs no quorum.
-    /// It affects only a [registration with health](Registry::register_with_health).
-    #[doc(hidden)]
-    pub fn set_override(&self, status: Status) {
-        self.desired.send_modify(|desired| {
-            let mut overridden = desired.status_override();
-            overridden.adopt(Some(status));
-            overridden.is_loaded = true;
-            desired.set_status_override(overridden);
-        });
-    }
-
-    /// Returns the status override if it is in force but not stored in the ensemble, for example because the client may
-    /// not write there. To keep it across a restart, store it and pass it to [`Registry::initial_override`].
-    #[doc(hidden)]
-    pub fn unsaved_override(&self) -> Option<Status> {
-        self.desired.borrow().status_override().unsaved()
-    }
-
-    /// Waits until [`Registration::unsaved_override`] differs from `known`.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    #[doc(hidden)]
-    pub async fn unsaved_override_changed(&self, known: Option<Status>) {
-        // `self` holds the sender, so this cannot fail.
-        let _ = self.desired.subscribe().wait_for(|desired| desired.status_override().unsaved() != known).await;
-    }
-
     /// Updates the instance and waits until the change is written. Updates are batched and written at most once per
     /// second, because each write makes all callers read the instance again. Do not use this for rapidly changing
     /// values such as load.
@@ -258,22 +229,6 @@ impl Registration {
     /// If the future is dropped after its first poll, the change is still applied.
     pub async fn update(&self, change: impl FnOnce(InstanceBuilder) -> InstanceBuilder) -> Result<(), DiscoveryError> {
         let revision = self.change(change, false)?;
-        self.updated(revision).await
-    }
-
-    /// Like [`Registration::update`], but writes immediately instead of batching.
-    ///
-    /// # Errors
-    /// See [`Registration::update`].
-    ///
-    /// # Cancel safety
-    /// See [`Registration::update`].
-    #[doc(hidden)]
-    pub async fn update_now(
-        &self,
-        change: impl FnOnce(InstanceBuilder) -> InstanceBuilder,
-    ) -> Result<(), DiscoveryError> {
-        let revision = self.change(change, true)?;
         self.updated(revision).await
     }
 
@@ -411,4 +366,45 @@ impl Registration {
             Err(_) => Err(DiscoveryError::Ended),
         }
     }
+}
+
+/// Overrides the status as [`Registry::set_status`] does, but writes it in the background, so that it needs no quorum.
+/// It affects only a [registration with health](Registry::register_with_health).
+pub fn set_override(registration: &Registration, status: Status) {
+    registration.desired.send_modify(|desired| {
+        let mut overridden = desired.status_override();
+        overridden.adopt(Some(status));
+        overridden.is_loaded = true;
+        desired.set_status_override(overridden);
+    });
+}
+
+/// Returns the status override if it is in force but not stored in the ensemble, for example because the client may
+/// not write there. To keep it across a restart, store it and pass it to [`initial_override`](registry::initial_override).
+pub fn unsaved_override(registration: &Registration) -> Option<Status> {
+    registration.desired.borrow().status_override().unsaved()
+}
+
+/// Waits until [`unsaved_override`] differs from `known`.
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn unsaved_override_changed(registration: &Registration, known: Option<Status>) {
+    // The registration holds the sender, so this cannot fail.
+    let _ = registration.desired.subscribe().wait_for(|desired| desired.status_override().unsaved() != known).await;
+}
+
+/// Like [`Registration::update`], but writes immediately instead of batching.
+///
+/// # Errors
+/// See [`Registration::update`].
+///
+/// # Cancel safety
+/// See [`Registration::update`].
+pub async fn update_now(
+    registration: &Registration,
+    change: impl FnOnce(InstanceBuilder) -> InstanceBuilder,
+) -> Result<(), DiscoveryError> {
+    let revision = registration.change(change, true)?;
+    registration.updated(revision).await
 }

@@ -7,7 +7,7 @@ mod carryover;
 mod contents;
 mod protection;
 mod refresh;
-mod services;
+pub(crate) mod services;
 mod watcher;
 
 use std::{

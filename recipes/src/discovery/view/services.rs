@@ -101,18 +101,6 @@ impl ServiceList {
         self.state.borrow().services.get_key_value(name).map(summary)
     }
 
-    /// Returns the name of the service that matches `name` apart from ASCII case. Among several, it prefers the one in
-    /// lower case.
-    #[doc(hidden)]
-    pub fn find_ignoring_case(&self, name: &str) -> Option<String> {
-        let state = self.state.borrow();
-        let name = name.to_ascii_lowercase();
-        if state.services.contains_key(&name) {
-            return Some(name);
-        }
-        state.services.keys().find(|service| service.eq_ignore_ascii_case(&name)).cloned()
-    }
-
     /// Returns a number that grows with every change to a service or to any of its instances. It is based on the zxid
     /// of the latest change, and is never zero.
     pub fn revision(&self) -> u64 {
@@ -154,6 +142,17 @@ impl ServiceList {
             (state.settled_epoch, state.stale_since)
         })
     }
+}
+
+/// Returns the name of the service that matches `name` apart from ASCII case. Among several, it prefers the one in
+/// lower case.
+pub fn find_ignoring_case(list: &ServiceList, name: &str) -> Option<String> {
+    let state = list.state.borrow();
+    let name = name.to_ascii_lowercase();
+    if state.services.contains_key(&name) {
+        return Some(name);
+    }
+    state.services.keys().find(|service| service.eq_ignore_ascii_case(&name)).cloned()
 }
 
 fn summary((name, counts): (&String, &Counts)) -> ServiceSummary {

@@ -5,7 +5,7 @@
 use std::{future::pending, time::Duration};
 
 use axum::http::{self, Extensions};
-use quorate_recipes::calls::internal::split;
+use quorate_recipes::internal::calls::split;
 use reqwest::{Body, ClientBuilder, Request, Response, Url};
 use reqwest_middleware::{Next, Result};
 use tokio::time::timeout;

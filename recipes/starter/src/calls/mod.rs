@@ -13,8 +13,9 @@ use async_trait::async_trait;
 use axum::http::Extensions;
 use quorate::metrics::Metrics;
 use quorate_recipes::{
-    calls::{Http, HttpServices, send_traced},
+    calls::{Http, HttpServices},
     discovery::Balancer,
+    internal::calls::{balancer_for, bypass_proxy, is_role, send_traced, view_of},
 };
 use reqwest::{Request, Response};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Error, Middleware, Next};
@@ -24,7 +25,7 @@ use self::{
     default_timeout::TIMEOUT_DEFAULT, duration::RecordDuration, routing::ServiceCall, strategy::Configured,
     tls::ClientTls,
 };
-use crate::{Result, Target};
+use crate::Result;
 
 /// No request may be sent on a connection that the server is closing. Gunicorn does that after 2 s, and Uvicorn and
 /// Node.js after 5 s.
@@ -85,7 +86,7 @@ pub(crate) struct Callee {
 
 impl Callee {
     fn http(&self) -> Http {
-        let http = self.balancer.http().wait_up_to(self.wait).bypasses_proxy();
+        let http = bypass_proxy(self.balancer.http().wait_up_to(self.wait));
         self.healthy_within.into_iter().fold(http, Http::healthy_within)
     }
 }
@@ -121,11 +122,11 @@ impl Middleware for Services {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response, Error> {
-        let response = match self.balancers.get(request.url()) {
+        let response = match balancer_for(&self.balancers, request.url()) {
             Some(balancer) => {
-                let view = balancer.view();
+                let view = view_of(balancer);
                 // The default would expire during a failover. It still limits each attempt.
-                let is_for_role = extensions.get().is_some_and(Target::is_role);
+                let is_for_role = extensions.get().is_some_and(is_role);
                 let default = (!is_for_role).then_some(TIMEOUT_DEFAULT);
                 let explicit = request.timeout().or(self.timeouts.get(view.service())).copied();
                 *request.timeout_mut() = explicit.or(default);

@@ -8,7 +8,7 @@ use std::{
 };
 
 #[cfg(feature = "grpc")]
-use quorate_recipes::calls::Grpc;
+use quorate_recipes::{calls::Grpc, internal::reconnect_on_change};
 use quorate_tls::{Certificates, Connector, HTTP2, Options, Own, Sources};
 use reqwest::ClientBuilder;
 #[cfg(feature = "grpc")]
@@ -126,7 +126,7 @@ impl ClientTls {
     pub(crate) fn for_grpc(&self, channel: Grpc) -> Result<Grpc> {
         let certificates = self.certificates()?;
         let watched = certificates.clone();
-        let channel = channel.reconnect_on_change(move || watched.current().pem.hash);
+        let channel = reconnect_on_change(channel, move || watched.current().pem.hash);
         Ok(channel.endpoint(move |endpoint| {
             if endpoint.uri().scheme_str() != Some("https") {
                 return Ok(endpoint);

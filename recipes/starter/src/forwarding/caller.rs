@@ -6,7 +6,10 @@ use axum::{
     extract::{ConnectInfo, FromRequestParts, rejection::ExtensionRejection},
     http::request::Parts,
 };
-use quorate_recipes::{ServiceView, calls::internal::FORWARDED};
+use quorate_recipes::{
+    ServiceView,
+    internal::calls::{FORWARDED, destination},
+};
 use tokio::net::lookup_host;
 
 /// An extractor of the caller's address, which is the same whether or not another replica has [forwarded](crate::Forwarding)
@@ -46,7 +49,7 @@ impl Replicas {
     async fn contain(&self, address: IpAddr) -> bool {
         for instance in self.0.all() {
             // A name that does not resolve proves nothing.
-            if let Some(destination) = instance.destination()
+            if let Some(destination) = destination(&instance)
                 && let Ok(mut resolved) = lookup_host(destination).await
                 && resolved.any(|resolved| resolved.ip() == address)
             {

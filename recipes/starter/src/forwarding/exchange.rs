@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use quorate_common::error_chain;
 use quorate_recipes::{
     CancellationToken, Instance, ServiceView, Target,
-    calls::internal::{Attempt, Call, Outcome, Route, inject, name_recipient, record_http_status},
+    internal::calls::{Attempt, Call, Outcome, Route, inject, name_recipient, record_http_status},
 };
 use tokio::{
     io::copy_bidirectional,

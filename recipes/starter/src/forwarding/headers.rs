@@ -10,7 +10,7 @@ use axum::{
         request::Parts,
     },
 };
-use quorate_recipes::calls::internal::FORWARDED;
+use quorate_recipes::internal::calls::FORWARDED;
 
 /// Prepares a request for the holder. Returns `None` if its `Max-Forwards` forbids that.
 pub(super) fn prepare_request(head: &mut Parts) -> Option<()> {

@@ -25,7 +25,7 @@ use axum::{
 };
 use futures_util::stream;
 use quorate::metrics::Metrics;
-use quorate_recipes::calls::internal::{Calls, FORWARDED, Limits, RetryMode};
+use quorate_recipes::internal::calls::{Calls, FORWARDED, Limits, RetryMode};
 use tokio::time::Instant;
 
 pub use self::caller::CallerAddress;

@@ -12,7 +12,7 @@ use std::{
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
-use quorate_recipes::request::RequestRecord;
+use quorate_recipes::internal::RequestRecord;
 
 use crate::Error;
 

@@ -12,7 +12,7 @@ use hyper::{
     client::conn::{TrySendError, http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use quorate_recipes::Instance;
+use quorate_recipes::{Instance, internal::calls::destination};
 use quorate_tls::{Certificates, Connector, HTTP2};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{net::TcpStream, sync::Mutex, time::Instant};
@@ -98,7 +98,7 @@ pub(super) struct Dialer(pub(super) Arc<Certificates>);
 
 impl Dialer {
     async fn connect(&self, instance: &Instance, version: Version) -> Result<Sender> {
-        let (host, port) = instance.destination().ok_or("the instance has no valid address")?;
+        let (host, port) = destination(instance).ok_or("the instance has no valid address")?;
         let socket = TcpStream::connect((host.as_str(), port)).await?;
         socket.set_nodelay(true)?;
         let keepalive = TcpKeepalive::new().with_time(SILENCE_MAX).with_interval(SILENCE_MAX / 3);

@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use quorate::Client;
 use quorate_common::LogThrottle;
-use quorate_recipes::calls::internal::{OTHER_SERVICE, RECIPIENT};
+use quorate_recipes::internal::calls::{OTHER_SERVICE, RECIPIENT};
 use tokio::time::timeout;
 
 use crate::{Boot, Problem, Result, RoleError, problem::grpc_error};

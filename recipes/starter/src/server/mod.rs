@@ -13,8 +13,8 @@ use futures_util::FutureExt;
 use quorate_recipes::{
     App, CancellationToken, Instance, Registry,
     app::Running,
-    calls::internal::SERVICE_KEY,
     discovery::{InstanceBuilder, PayloadProfile, Status},
+    internal::calls::SERVICE_KEY,
     task::describe,
 };
 use serde::Deserialize;

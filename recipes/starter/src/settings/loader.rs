@@ -13,6 +13,7 @@ use std::{
 use quorate_recipes::{
     Config,
     config::files::{self, Document, Format},
+    internal::{is_active, read_tree},
     task::describe,
 };
 
@@ -157,7 +158,7 @@ impl<'a> Loader<'a> {
             Kind::Tree(pattern) if profile.is_none() => {
                 for directory in self.tolerate(location, location.directories(pattern))? {
                     if self.visit(&directory, is_conditional) {
-                        let (document, skipped) = files::read_tree(&directory, location.is_optional)?;
+                        let (document, skipped) = read_tree(&directory, location.is_optional)?;
                         documents.push(document);
                         let skipped =
                             skipped.iter().map(|path| format!("{path:?} (unreadable, too large, or not UTF-8 text)"));
@@ -189,7 +190,7 @@ impl<'a> Loader<'a> {
             }
         }
         documents.retain(|document| match self.profiles {
-            Some(profiles) => document.is_active(profiles),
+            Some(profiles) => is_active(document, profiles),
             None => document.on_profile.is_empty(),
         });
         if is_conditional && self.loaded.ensemble.is_some() {

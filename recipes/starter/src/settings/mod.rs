@@ -24,6 +24,7 @@ use quorate::{Client, internal::RELEASE_DELAY_DEFAULT};
 use quorate_recipes::{
     Config,
     config::{ConfigBuilder, Origin},
+    internal::{for_next_start, skip_denied},
     task::OnOverrun,
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -183,11 +184,8 @@ impl LocalSettings {
         for key in ["enabled", "config.enabled"] {
             is_enabled &= self.get(&format!("{ZOOKEEPER}.{key}"))? != Some(false);
         }
-        let builder = Config::spring(client)
-            .root(&root)
-            .application(&name)
-            .default_context(&shared)
-            .skip_denied(self.is_optional);
+        let builder = Config::spring(client).root(&root).application(&name).default_context(&shared);
+        let builder = skip_denied(builder, self.is_optional);
         let builder = builder.profile_separator(&separator).profiles(self.profiles.iter().cloned());
         let builder = builder.keep_unresolved(self.get("quorate.keep-unresolved")?.unwrap_or(false));
         let mut paths = BTreeSet::new();
@@ -292,7 +290,7 @@ impl Settings {
         check: fn(&Option<T>) -> Result<(), &'static str>,
     ) -> Result<Option<T>> {
         let value = read(&self.config, key)?;
-        let live = self.config.live::<Option<T>>(key).validate(check).for_next_start();
+        let live = for_next_start(self.config.live::<Option<T>>(key).validate(check));
         let live = live.into_future().into_inner()?;
         self.validators.lock().insert(key.to_owned(), Box::new(live));
         Ok(value)

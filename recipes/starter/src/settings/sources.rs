@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, env, path::PathBuf};
 
 use futures_util::FutureExt;
-use quorate_recipes::config::{
-    Config, ConfigBuilder, Env,
-    files::{self, Document, Format},
+use quorate_recipes::{
+    config::{
+        Config, ConfigBuilder, Env,
+        files::{self, Document, Format},
+    },
+    internal::{with_contexts, with_document},
 };
 
 use super::keys;
@@ -83,13 +86,13 @@ impl Sources {
         let mut above_overrides = Vec::new();
         for layer in layers {
             match layer {
-                Layer::Document(document) => builder = builder.document(document.clone()),
-                context if self.overrides.is_empty() => builder = builder.contexts(path(context)),
+                Layer::Document(document) => builder = with_document(builder, document.clone()),
+                context if self.overrides.is_empty() => builder = with_contexts(builder, path(context)),
                 context => above_overrides.extend(path(context)),
             }
         }
-        let builder = self.overrides.iter().fold(builder, add).contexts(above_overrides);
-        Ok(json.into_iter().fold(builder, ConfigBuilder::document).override_with(Env::of("", variables)))
+        let builder = with_contexts(self.overrides.iter().fold(builder, add), above_overrides);
+        Ok(json.into_iter().fold(builder, with_document).override_with(Env::of("", variables)))
     }
 
     fn json(&self) -> Result<Vec<Document>> {

@@ -43,7 +43,8 @@ pub use error::TestError;
 use namespace::Namespace;
 use quorate::Client;
 use quorate_recipes::{
-    config::{KeyStates, KeySummary, ReplicaReport, ReplicaState, replica_reports},
+    config::{ReplicaReport, ReplicaState, replica_reports},
+    internal::{KeyStates, KeySummary, covers_key},
     job::{JobControl, Outcome},
 };
 use started::Started;
@@ -143,7 +144,7 @@ impl TestService {
             eprintln!("warning: not every replica uses the new value of {key}: {summary}");
         }
         let mut rejections = reports.into_iter().flat_map(|report| report.rejected);
-        match rejections.find(|rejection| rejection.covers(key) || rejection.revision > before) {
+        match rejections.find(|rejection| covers_key(rejection, key) || rejection.revision > before) {
             Some(rejection) => Err(TestError::Rejected { key: key.to_owned(), reason: rejection.reason }),
             None => Ok(()),
         }

@@ -3,8 +3,9 @@
 use quorate::Client;
 use quorate_recipes::{
     Discovery, Registry,
-    config::{Effect, replica_reports},
+    config::replica_reports,
     discovery::{PayloadProfile, Status},
+    internal::{Effect, effect_of_key},
 };
 use quorate_testkit::wait::{PATIENCE, eventually};
 
@@ -320,5 +321,5 @@ async fn changed_startup_key_is_reported_as_needing_a_restart() {
 
 async fn effect(client: &Client, root: &str, key: &str) -> Option<Effect> {
     let report = replica_reports(client, root, None).await.unwrap().pop()?;
-    report.effect(key, &report.contexts, report.revision)
+    effect_of_key(&report, key, &report.contexts, report.revision)
 }

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate::Client;
-use quorate_recipes::config::{Config, ConfigError, History, HistoryEntry, HistoryError, Rollback, applications, mask};
+use quorate_recipes::{
+    config::{Config, ConfigError, History, HistoryEntry, HistoryError, Rollback, applications, mask},
+    internal::stored_settings,
+};
 
 use super::{client, ensemble, orders, put};
 
@@ -213,7 +216,7 @@ async fn history_of_a_nested_application_is_not_listed_and_is_masked() {
 
     assert_eq!(applications(&client, "/config").await.unwrap(), [("shop".to_owned(), Vec::<String>::new())]);
     let shop = Config::spring(&client).application("shop").await.unwrap();
-    let stored = shop.stored("/config/shop");
+    let stored = stored_settings(&shop, "/config/shop");
     assert_eq!(stored.len(), 3, "two settings and one record");
     for (key, value) in stored {
         assert!(!mask(&key, &value).contains("hunter2"), "{key}");

@@ -3,7 +3,10 @@
 use std::{borrow::Cow, collections::BTreeSet, ops::Not};
 
 use axum::{extract::State, response::Response};
-use quorate_recipes::config::{ConfigError, mask};
+use quorate_recipes::{
+    config::{ConfigError, mask},
+    internal::value_error,
+};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{check_name, parameters};
@@ -90,7 +93,7 @@ pub(super) async fn read(
                 value,
                 raw,
                 from: one.origin.to_string(),
-                error: if one.value.is_none() { config.value_error(one.key) } else { None },
+                error: if one.value.is_none() { value_error(config, one.key) } else { None },
             }
         });
         SettingPage { revision: config.revision(), settings: settings.collect(), next, partial: *is_partial }
@@ -200,7 +203,7 @@ impl Edit {
         self.profile.iter().try_for_each(|profile| check_name("profile", profile))?;
         // Reads split the profile at commas. A context with such a name can still be emptied.
         if let Some(profile) = self.profile.as_ref().filter(|_| self.changes.iter().any(|one| one.value.is_some())) {
-            quorate_recipes::config::check_profile(profile).map_err(|error| ApiError::invalid("profile", error))?;
+            quorate_recipes::internal::check_profile(profile).map_err(|error| ApiError::invalid("profile", error))?;
         }
         let count = self.changes.len();
         if !(1..=CHANGES_MAX).contains(&count) {

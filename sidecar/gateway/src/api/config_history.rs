@@ -8,7 +8,10 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use quorate::Client;
-use quorate_recipes::config::{History, HistoryEntry, KeyChange, mask};
+use quorate_recipes::{
+    config::{History, HistoryEntry, KeyChange, mask},
+    internal::history_subtrees,
+};
 use quorate_reports::settings::ROOT;
 use serde::{Deserialize, Serialize};
 
@@ -230,7 +233,7 @@ async fn open(
         check_name("profile", profile)?;
         history = history.profile(profile);
     }
-    let bytes = Inputs::new(gateway.host(), history.subtrees().await?).check()?;
+    let bytes = Inputs::new(gateway.host(), history_subtrees(&history).await?).check()?;
     Ok((history, gateway.buffers().charge(bytes)?))
 }
 

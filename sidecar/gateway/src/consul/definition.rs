@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_recipes::discovery::{Instance, InstanceBuilder};
+use quorate_recipes::{
+    discovery::{Instance, InstanceBuilder},
+    internal::parse_weight,
+};
 use serde_json::Value;
 
 use super::{
@@ -62,7 +65,7 @@ pub(super) async fn parse(
 fn parse_meta(fields: &mut Fields, definition: &mut Definition, extras: &mut Extras) -> Result<(), ApiError> {
     let mut metadata: BTreeMap<String, String> = fields.take("Meta")?.unwrap_or_default();
     let sent_weight = metadata.remove("weight");
-    definition.weight = sent_weight.as_deref().and_then(Instance::parse_weight);
+    definition.weight = sent_weight.as_deref().and_then(parse_weight);
     if let Some(weights) = fields.take("Weights")? {
         let mut weights = Fields::new("Weights", weights)?;
         definition.weight = weights.take("Passing")?.filter(|passing| *passing != 1).or(definition.weight);

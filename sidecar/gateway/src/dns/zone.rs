@@ -14,7 +14,7 @@ use hickory_proto::{
     },
 };
 use quorate_common::LogThrottle;
-use quorate_recipes::Instance;
+use quorate_recipes::{Instance, internal::find_ignoring_case};
 use rand::seq::SliceRandom;
 
 use super::resolver::Resolver;
@@ -130,7 +130,7 @@ impl Zone {
         let views = self.gateway.views();
         // The catalog comes first, so that unknown names open no views.
         let listed = match views.read::<Services>(&principal, "", Blocking::NONE).await {
-            Ok(catalog) => catalog.value.list.find_ignoring_case(service),
+            Ok(catalog) => find_ignoring_case(&catalog.value.list, service),
             // One oversized service makes the catalog too large, which must not affect the others.
             Err(error) if error.status() == StatusCode::TOO_MANY_REQUESTS => {
                 let reader = self.gateway.pool().reader(&principal)?;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate::Client;
 use quorate_recipes::{
     HolderInfo, LockGuard, Result,
+    internal::tagged::{self, Found, Tag},
     lock::WaitEvent,
-    tagged::{self, Found, Tag},
 };
 
 use super::hold::{Kind, Target};

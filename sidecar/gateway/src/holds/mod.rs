@@ -25,7 +25,7 @@ use hold::{Context, Hold, Target};
 use loss::LossReason;
 use parking_lot::{Mutex, MutexGuard};
 use quorate::internal::Deletions;
-use quorate_recipes::tagged::Tag;
+use quorate_recipes::internal::tagged::Tag;
 use recovery::Recovering;
 pub(crate) use routes::routes;
 use store::Store;

@@ -11,7 +11,7 @@
 use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use quorate_recipes::tagged::Found;
+use quorate_recipes::internal::tagged::Found;
 use quorate_sidecar::internal::is_injected;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

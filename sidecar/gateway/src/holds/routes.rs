@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::post,
 };
-use quorate_recipes::{FencingToken, HolderInfo, inspect, tagged::Tag};
+use quorate_recipes::{FencingToken, HolderInfo, inspect, internal::tagged::Tag};
 use quorate_tree::{Path, PathError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

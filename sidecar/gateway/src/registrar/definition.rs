@@ -12,7 +12,10 @@ use std::{
     sync::Arc,
 };
 
-use quorate_recipes::discovery::{AddressHints, Instance, InstanceBuilder, InstanceError, Listener, PayloadProfile};
+use quorate_recipes::{
+    discovery::{Instance, InstanceBuilder, InstanceError, Listener, PayloadProfile},
+    internal::{AddressHints, build_instance},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -103,7 +106,7 @@ impl Definition {
             ensemble: host.ensemble_addresses(),
             is_development: host.is_development(),
         };
-        if let Ok(instance) = self.endpoint(trust).build_with(&PayloadProfile::None, &hints).await {
+        if let Ok(instance) = build_instance(self.endpoint(trust), &PayloadProfile::None, &hints).await {
             self.address = instance.address().map(str::to_owned);
         }
     }

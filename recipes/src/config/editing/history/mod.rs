@@ -107,15 +107,14 @@ pub struct Committed {
 impl HistoryEntry {
     /// Replaces a value that is not available.
     pub const UNKNOWN_VALUE: &str = "<unknown>";
+}
 
-    /// Removes the changes to keys other than `prefix` and those below it, with relaxed spelling. Returns whether any
-    /// change remains.
-    #[doc(hidden)]
-    pub fn retain_key(&mut self, prefix: &str) -> bool {
-        let prefix = Key::parse(prefix);
-        self.changes.retain(|change| Key::parse(&change.key).starts_with(&prefix));
-        !self.changes.is_empty()
-    }
+/// Removes the changes to keys other than `prefix` and those below it, with relaxed spelling. Returns whether any
+/// change remains.
+pub fn retain_key(entry: &mut HistoryEntry, prefix: &str) -> bool {
+    let prefix = Key::parse(prefix);
+    entry.changes.retain(|change| Key::parse(&change.key).starts_with(&prefix));
+    !entry.changes.is_empty()
 }
 
 impl History {
@@ -236,18 +235,6 @@ impl History {
         Ok(deleted)
     }
 
-    /// Returns the paths of the subtrees that [`History::entries`] and rollbacks load, so that a server can limit its memory.
-    ///
-    /// # Errors
-    /// The same as for [`History::entries`].
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    #[doc(hidden)]
-    pub async fn subtrees(&self) -> Result<Vec<String>, ConfigError> {
-        Ok(self.paths().await?.into_iter().flat_map(|context| [directory::path(&context), context]).collect())
-    }
-
     async fn timelines(&self) -> Result<Vec<Timeline>, ConfigError> {
         let mut stored = Vec::new();
         for context in self.paths().await? {
@@ -288,6 +275,17 @@ impl History {
         }
         if readable.is_empty() { Err(quorate::internal::read_denial(&self.client, &own).await) } else { Ok(readable) }
     }
+}
+
+/// Returns the paths of the subtrees that [`History::entries`] and rollbacks load, so that a server can limit its memory.
+///
+/// # Errors
+/// The same as for [`History::entries`].
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn history_subtrees(history: &History) -> Result<Vec<String>, ConfigError> {
+    Ok(history.paths().await?.into_iter().flat_map(|context| [directory::path(&context), context]).collect())
 }
 
 fn time(since_epoch_ms: i64) -> Option<SystemTime> {

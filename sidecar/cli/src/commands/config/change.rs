@@ -2,7 +2,10 @@
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::{Edit, check_profile};
+use quorate_recipes::{
+    config::Edit,
+    internal::{check_profile, stored_settings},
+};
 
 use super::{
     commit::{Change, Wait},
@@ -101,7 +104,7 @@ impl Wait {
             let config = target.editor(client, application, &[profile.cloned()].into()).await?;
             let context = target.context(application, profile.map(String::as_str));
             // A context with an invalid profile can still be emptied.
-            if values.iter().any(|(_, value)| value.is_some()) || config.stored(&context).is_empty() {
+            if values.iter().any(|(_, value)| value.is_some()) || stored_settings(&config, &context).is_empty() {
                 profile.map(|profile| check_profile(profile)).transpose()?;
             }
             let edit = profile.into_iter().fold(config.edit(), Edit::profile).change_all(values.iter().copied());

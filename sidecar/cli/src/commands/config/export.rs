@@ -5,7 +5,7 @@
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::export;
+use quorate_recipes::internal::{export, stored_settings};
 use serde_json::json;
 
 use super::target::Target;
@@ -83,7 +83,7 @@ impl Export {
         }
         let config = target.read(client, target.viewer(client, application, profiles.iter().flatten())).await?;
         let stored = |profile: Option<String>| {
-            let settings = config.stored(&target.context(application, profile.as_deref()));
+            let settings = stored_settings(&config, &target.context(application, profile.as_deref()));
             (!settings.is_empty()).then_some((profile, settings))
         };
         Ok(profiles.into_iter().filter_map(stored).collect())

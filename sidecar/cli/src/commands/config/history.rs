@@ -4,7 +4,10 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::{self, HistoryEntry};
+use quorate_recipes::{
+    config::{self, HistoryEntry},
+    internal::{check_profile, retain_key},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -80,10 +83,10 @@ impl History {
             let mut entries = target.within(history.entries()).await?;
             // The SDK can write a context such as `orders,a,b`, so only a profile without a history is a mistake.
             if let Some(profile) = scope.profile.as_ref().filter(|_| entries.is_empty()) {
-                config::check_profile(profile)?;
+                check_profile(profile)?;
             }
             if let Some(key) = key {
-                entries.retain_mut(|entry| entry.retain_key(key));
+                entries.retain_mut(|entry| retain_key(entry, key));
             }
             let omitted = entries.len().saturating_sub(*limit);
             entries.truncate(*limit);

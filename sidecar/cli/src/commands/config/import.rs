@@ -8,9 +8,12 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use quorate::Client;
-use quorate_recipes::config::{
-    ConfigError, KeyChange, check_profile, files,
-    import::{Import as File, Plan},
+use quorate_recipes::{
+    config::{ConfigError, KeyChange, files},
+    internal::{
+        check_profile,
+        import::{Import as File, Plan},
+    },
 };
 use serde_json::json;
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_recipes::config::{History, HistoryEntry, KeyChange};
+use quorate_recipes::{
+    config::{History, HistoryEntry, KeyChange},
+    internal::covers_key,
+};
 use quorate_reports::shell_word;
 
 use super::rollout::Rollout;
@@ -57,7 +60,7 @@ fn is_rejected(rollout: &Rollout<'_>, entry: &HistoryEntry) -> Option<bool> {
         let mut lasting = rejections.filter(|one| one.applied_revision < entry.revision && rollout.may_cause(one));
         // An edit of a single key outside a value can only have broken it through a placeholder.
         let has_same_key = entry.changes.len() == 1 && scope.keys == [change.key.as_str()];
-        scope.contexts.contains(&change.context) && lasting.any(|one| has_same_key || one.covers(&change.key))
+        scope.contexts.contains(&change.context) && lasting.any(|one| has_same_key || covers_key(one, &change.key))
     };
     match entry.changes.iter().filter(is_affected).count() {
         0 => Some(false),

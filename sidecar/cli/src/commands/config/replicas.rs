@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use quorate::{Client, SessionId};
-use quorate_recipes::config::{Effect, KeyState, KeySummary, ReplicaReport, replica_reports};
+use quorate_recipes::{
+    config::{ReplicaReport, replica_reports},
+    internal::{Effect, KeyState, KeySummary},
+};
 use serde_json::{Value, json};
 
 use super::target::{SHARED, Target, warn_if_hidden};

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use quorate::Client;
-use quorate_recipes::config::{self, ConfigError, History, HistoryError, KeyChange, replica_reports};
+use quorate_recipes::{
+    config::{self, ConfigError, History, HistoryError, KeyChange, replica_reports},
+    internal::stored_settings,
+};
 use quorate_reports::shell_word;
 use serde_json::json;
 
@@ -154,7 +157,9 @@ impl Rollback {
             let context = &section[0].context;
             let profile = context.strip_prefix(&prefix).map(str::to_owned);
             let config = self.target.within(self.target.viewer(client, application, &profile)).await?;
-            if section.iter().all(|change| change.after.is_none()) && config.stored(context).len() <= section.len() {
+            if section.iter().all(|change| change.after.is_none())
+                && stored_settings(&config, context).len() <= section.len()
+            {
                 output::message(differences(changes, self.wait.secrets));
                 let message = output::plain(format!("cannot roll back: that would delete all settings in {context}"));
                 return Err(Failure::new(Exit::Refused, message).next("to do that anyway, pass the revision"));

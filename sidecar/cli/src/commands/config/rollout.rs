@@ -7,9 +7,9 @@ use std::{
 };
 
 use quorate::Client;
-use quorate_recipes::config::{
-    Committed, ConfigError, Effect, History, HistoryEntry, KeyChange, KeyStates, KeySummary, Rejection, ReplicaReport,
-    ReplicaState,
+use quorate_recipes::{
+    config::{Committed, ConfigError, History, HistoryEntry, KeyChange, Rejection, ReplicaReport, ReplicaState},
+    internal::{Effect, KeyStates, KeySummary, binds_key, covers_key, effect_of_key},
 };
 use tokio::time::{Instant, sleep};
 
@@ -182,7 +182,7 @@ impl<'a> Rollout<'a> {
     }
 
     fn effect_of(&self, key: &str, report: &ReplicaReport) -> Option<Effect> {
-        report.effect(key, &self.scope.contexts, self.committed.revision)
+        effect_of_key(report, key, &self.scope.contexts, self.committed.revision)
     }
 
     /// Fails if a replica has accepted the edit, but may not use it.
@@ -234,7 +234,7 @@ impl<'a> Rollout<'a> {
     pub(super) fn untested(&self) -> Vec<&'a str> {
         let is_tested = |KeyChange { context, key, .. }: &KeyChange| {
             let mut readers = self.reports.iter().filter(|report| report.contexts.contains(context));
-            readers.any(|report| match report.effect(key, slice::from_ref(context), self.committed.revision) {
+            readers.any(|report| match effect_of_key(report, key, slice::from_ref(context), self.committed.revision) {
                 Some(effect) => effect == Effect::InUse,
                 // A replica that binds too many prefixes to track reports no effects, and may use the key.
                 None => report.unbound.is_none(),
@@ -250,7 +250,7 @@ impl<'a> Rollout<'a> {
         let indexed: Vec<_> = self.reports.iter().map(KeyStates::new).collect();
         let unbound = |KeyChange { context, key, .. }: &'a KeyChange| {
             let readers = self.reports.iter().filter(|report| report.contexts.contains(context));
-            let binds: Vec<_> = readers.map(|report| report.binds(key, self.committed.revision)).collect();
+            let binds: Vec<_> = readers.map(|report| binds_key(report, key, self.committed.revision)).collect();
             let unknown = binds.iter().filter(|binds| binds.is_none()).count();
             let nearest = KeySummary::of(key, context, &indexed).nearest.map(str::to_owned);
             (unknown < binds.len() && !binds.contains(&Some(true))).then_some(Unbound { key, unknown, nearest })
@@ -323,7 +323,7 @@ impl<'a> Rollout<'a> {
     }
 
     fn names_key_of(&self, rejection: &Rejection) -> bool {
-        self.scope.keys.iter().any(|key| rejection.covers(key))
+        self.scope.keys.iter().any(|key| covers_key(rejection, key))
     }
 
     /// The edit can affect other keys through placeholders. It is blamed for their rejection, unless one of the `others`
@@ -333,7 +333,7 @@ impl<'a> Rollout<'a> {
         let is_explained = |one: &Rejection| {
             let concurrent = others.iter().filter(|entry| since < entry.revision && entry.revision <= one.revision);
             let mut changes = concurrent.flat_map(|entry| &entry.changes);
-            changes.any(|change| report.contexts.contains(&change.context) && one.covers(&change.key))
+            changes.any(|change| report.contexts.contains(&change.context) && covers_key(one, &change.key))
         };
         report.rejected.iter().find(|one| self.may_cause(one) && (self.names_key_of(one) || !is_explained(one)))
     }

@@ -4,7 +4,10 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use quorate::Client;
-use quorate_recipes::config::{self, Config, KeyStates, KeySummary, Precedence, ReplicaReport, ReplicaState, Setting};
+use quorate_recipes::{
+    config::{self, Config, Precedence, ReplicaState, Setting},
+    internal::{KeyStates, KeySummary, deviation},
+};
 use quorate_reports::shell_word;
 use serde::Serialize;
 use serde_json::json;
@@ -137,7 +140,7 @@ impl Show {
                 "revision": snapshot.revision(),
                 "settings": rows,
                 "keys": rows.iter().map(|row| (row.key, summary(row))).collect::<BTreeMap<_, _>>(),
-                "replicas": replicas::json(reports.as_deref().unwrap_or_default(), ReplicaReport::deviation),
+                "replicas": replicas::json(reports.as_deref().unwrap_or_default(), deviation),
             }))?);
         }
         if rows.is_empty() {
@@ -158,7 +161,7 @@ impl Show {
         }
         let values = || snapshot.settings().filter_map(|setting| Some((setting.key, setting.value?)));
         let table = |reports: Vec<_>| {
-            replicas::table(&reports, ReplicaReport::deviation, |reason| self.secrets.display_quoting(reason, values()))
+            replicas::table(&reports, deviation, |reason| self.secrets.display_quoting(reason, values()))
         };
         let replicas = reports.map_or_else(|| "the replicas were not checked".into(), table);
         output::line(&format!("\nrevision {}: {replicas}", snapshot.revision()))?;
@@ -173,7 +176,7 @@ impl Show {
         warn_if_hidden(client, &[&self.target.root], "the list may be incomplete").await;
         for report in replicas::read_permitted(&self.target, client, None).await?.unwrap_or_default() {
             let summary = all.entry(report.application.clone()).or_default();
-            summary.deviating += usize::from(report.deviation().is_some());
+            summary.deviating += usize::from(deviation(&report).is_some());
             *match report.state {
                 ReplicaState::Applied => &mut summary.applied,
                 ReplicaState::Rejected => &mut summary.rejected,

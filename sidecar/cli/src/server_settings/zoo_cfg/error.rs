@@ -9,7 +9,7 @@ use quorate_sidecar::{Address, NotADigest};
 
 use quorate_sidecar::internal::server_line::NotAServerLine;
 
-use quorate_recipes::config::files::properties::BadEscape;
+use quorate_recipes::internal::properties::BadEscape;
 
 /// An invalid zoo.cfg, with the location of the problem.
 #[derive(Debug, thiserror::Error)]

@@ -26,7 +26,7 @@ mod tls;
 use error::Problem;
 pub(crate) use error::ZooCfgError;
 use keys::Reason;
-use quorate_recipes::config::files::properties::{self, Property};
+use quorate_recipes::internal::properties::{self, Property};
 use servers::{client_addr, ensemble};
 pub(super) use tls::Stores;
 

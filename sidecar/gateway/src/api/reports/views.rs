@@ -7,11 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::BoxStream};
 use quorate::Client;
-use quorate_recipes::{
-    Error, Result,
-    config::{self, Config},
-    inspect,
-};
+use quorate_recipes::{Error, Result, config::Config, inspect, internal::report_changes};
 use quorate_reports::{
     STUCK_AFTER, client_error,
     jobs::{self, Job, JobFinder},
@@ -308,7 +304,7 @@ impl Reader for Replicas {
     }
 
     fn changes(client: &Client, _: &str) -> Option<BoxStream<'static, ()>> {
-        Some(config::report_changes(client, settings::ROOT).fuse().boxed())
+        Some(report_changes(client, settings::ROOT).fuse().boxed())
     }
 
     async fn read(&mut self, client: &Client, _: &str) -> Result<SettingsReport> {

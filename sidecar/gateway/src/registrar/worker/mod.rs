@@ -23,7 +23,10 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use quorate::internal::saved_session;
-use quorate_recipes::discovery::{HealthStatus, Registration, RegistrationState};
+use quorate_recipes::{
+    discovery::{HealthStatus, Registration, RegistrationState},
+    internal::{unsaved_override, unsaved_override_changed},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until},
@@ -293,7 +296,7 @@ impl Worker {
     /// Copies a status override that only the registration knows into the record.
     fn track_override(&mut self) {
         let Some(Active { record, registration, .. }) = &mut self.active else { return };
-        let unsaved = registration.unsaved_override();
+        let unsaved = unsaved_override(registration);
         if unsaved != record.unsaved_override {
             record.unsaved_override = unsaved;
             self.saved = None;
@@ -403,7 +406,7 @@ async fn next_event(active: &mut Option<Active>, leases: &mut Leases) {
         }
         () = sleep_until_some(active.record.health.deadline()) => {}
         Some(()) = active.states.next() => {}
-        () = active.registration.unsaved_override_changed(active.record.unsaved_override) => {}
+        () = unsaved_override_changed(&active.registration, active.record.unsaved_override) => {}
     }
 }
 

@@ -1,6 +1,9 @@
 //! Handles the requests of callers for one instance.
 
-use quorate_recipes::discovery::{Instance, RegistrationState, Registry, Status};
+use quorate_recipes::{
+    discovery::{Instance, RegistrationState, Registry, Status},
+    internal::{delete_instance, set_override},
+};
 use tokio::time::Instant;
 
 use super::{Pending, Worker, write::end_maintenance};
@@ -77,7 +80,7 @@ impl Worker {
     pub(super) async fn drain(&mut self, caller: &Principal) -> Result<Instance, ApiError> {
         let instance = match (&self.active, &mut self.pending) {
             (Some(active), _) if active.record.is_owned_by(caller) => {
-                active.registration.set_override(Status::OutOfService);
+                set_override(&active.registration, Status::OutOfService);
                 active.registration.instance()
             }
             (None, Some(Pending { record, .. })) if record.is_owned_by(caller) => {
@@ -107,7 +110,7 @@ impl Worker {
         let registration =
             self.active.as_ref().filter(|active| !active.client.is_lost()).map(|active| &active.registration);
         let is_deleted = match registration.filter(|one| one.state() == RegistrationState::Registered) {
-            Some(_) => Registry::spring(&client).delete_instance(&self.key.0, &self.key.1).await?,
+            Some(_) => delete_instance(&Registry::spring(&client), &self.key.0, &self.key.1).await?,
             None => false,
         };
         // Only a deletion proves that another caller has the permission.

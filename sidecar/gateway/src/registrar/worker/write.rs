@@ -6,8 +6,9 @@
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use quorate::{Error, SessionId};
-use quorate_recipes::discovery::{
-    Discovery, DiscoveryError, Instance, InstanceBuilder, OnConflict, Registration, Registry,
+use quorate_recipes::{
+    discovery::{Discovery, DiscoveryError, Instance, InstanceBuilder, OnConflict, Registration, Registry},
+    internal::{initial_override, remove_override, update_now},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
@@ -58,7 +59,7 @@ impl Worker {
         let registration = match &self.active {
             Some(active) if active.client.id() == client.id() => {
                 active.registration.set_health(record.health.status());
-                if let Err(error) = active.registration.update_now(|_| self.builder(&record)).await {
+                if let Err(error) = update_now(&active.registration, |_| self.builder(&record)).await {
                     if error.is_unknown_outcome() {
                         // The update would be written later. One poll replaces it with the previous definition.
                         let _ = active.registration.update(|_| self.builder(&active.record)).now_or_never();
@@ -119,7 +120,7 @@ impl Worker {
             end_maintenance(client, &self.key).await?;
         }
         let registry = Registry::spring(client).on_conflict(replaced.map_or(OnConflict::Fail, OnConflict::Replace));
-        let registry = registry.within(crate::pool::REQUEST_TIMEOUT).initial_override(record.unsaved_override);
+        let registry = initial_override(registry.within(crate::pool::REQUEST_TIMEOUT), record.unsaved_override);
         Ok(registry.register_with_health(self.builder(record), record.health.status()).await?)
     }
 
@@ -195,7 +196,7 @@ fn is_remote(origin: &Origin) -> bool {
 /// Removes the status override of an instance that is not registered: in Consul, maintenance mode ends with the
 /// registration. An override that the caller may not remove is an operator's, and stays.
 pub(super) async fn end_maintenance(client: &Pooled, (service, id): &Key) -> Result<(), ApiError> {
-    match Registry::spring(client).remove_override(service, id).await {
+    match remove_override(&Registry::spring(client), service, id).await {
         Ok(()) => Ok(()),
         Err(DiscoveryError::Client(error)) if matches!(*error, Error::NoAuth { .. }) => Ok(()),
         Err(error) => Err(error.into()),

@@ -23,19 +23,17 @@
 //!
 //! The contenders of Curator and kazoo are included, except those of kazoo's semaphore.
 
-use std::collections::BTreeMap;
+pub(crate) mod listing;
 
 use futures_util::{Stream, StreamExt as _, future::try_join, stream};
 use quorate::{
-    Client, EphemeralNode,
+    Client,
     internal::{Action, audit_failure, audited, queue},
 };
 
 use crate::{
-    FencingToken, Participant, Result,
-    discovery::SPRING_ROOT,
-    paths,
-    queue::{Label, Permits, WaitQueue, is_candidate},
+    FencingToken, Participant, Result, paths,
+    queue::{Label, Permits, WaitQueue},
 };
 
 /// How often the permits of a semaphore are read again while it has waiters but no holder.
@@ -107,7 +105,6 @@ pub struct Entry {
 
 /// Returns the path to [`read`] for the lock or election that a node belongs to, or `None` if the node's name is not a
 /// contender's. This does no I/O.
-#[doc(hidden)]
 pub fn lock_path(node: &str) -> Option<&str> {
     let parent = paths::parent(node);
     let name = paths::name(node);
@@ -115,18 +112,6 @@ pub fn lock_path(node: &str) -> Option<&str> {
         return Some(paths::parent(parent));
     }
     Label::is_in(name).then_some(parent)
-}
-
-/// Returns whether the contenders are the candidates of an election, or `None` if none of them declares what it is. The
-/// locks and elections of other clients can have the same nodes. This does no I/O.
-#[doc(hidden)]
-pub fn is_election(queue: &Queue) -> Option<bool> {
-    let mut participants = queue.entries.iter().map(|entry| &entry.participant);
-    if queue.kind == Kind::Election || participants.clone().any(|one| is_candidate(paths::name(&one.path))) {
-        return Some(true);
-    }
-    let is_lock = queue.kind != Kind::Mutex || participants.any(|one| one.info().is_some());
-    is_lock.then_some(false)
 }
 
 /// Reads the queue of the lock or election at `path`. Returns `None` if it has no contenders.
@@ -217,54 +202,11 @@ fn semaphore(path: &str, waiters: Vec<Participant>, leases: &[Participant]) -> O
     (!entries.is_empty()).then(|| Queue { path: path.to_owned(), kind: Kind::Semaphore, entries })
 }
 
-/// Returns all locks and elections among the nodes that [`Admin::ephemerals`](quorate::Admin::ephemerals) has listed,
-/// sorted by path. This does no I/O.
-///
-/// A queue is omitted if the caller may not read one of its contenders, because it would show the wrong holder.
-#[doc(hidden)]
-pub fn queues(nodes: &[EphemeralNode]) -> Vec<Queue> {
-    let mut by_parent = BTreeMap::<&str, BTreeMap<&str, &EphemeralNode>>::new();
-    for node in nodes.iter().filter(|node| lock_path(&node.path).is_some()) {
-        by_parent.entry(paths::parent(&node.path)).or_default().insert(paths::name(&node.path), node);
-    }
-    let contenders = |parent: &str, label: Label| -> Option<Vec<Participant>> {
-        let Some(children) = by_parent.get(parent) else { return Some(Vec::new()) };
-        let names = label.in_order(children.keys());
-        let nodes = names.iter().map(|name| children[name.as_str()]);
-        nodes
-            .map(|node| {
-                Some(Participant::new(node.path.clone(), node.czxid, Some(node.owner?), node.ctime_ms, &node.data))
-            })
-            .collect()
-    };
-    let has_permits = |path: &str| {
-        let leases = by_parent.get(paths::join(path, queue::LEASES).as_str());
-        leases.is_some_and(|leases| leases.keys().any(|name| Label::LEASE.contender(name).is_some()))
-    };
-    let queue = |parent: &&str| match (paths::parent(parent), paths::name(parent)) {
-        (path, queue::WAITERS) if has_permits(path) => None,
-        (path, queue::LEASES) if has_permits(path) => {
-            let waiters = contenders(&paths::join(path, queue::WAITERS), Label::LOCK)?;
-            semaphore(path, waiters, &contenders(parent, Label::LEASE)?)
-        }
-        _ => contenders(parent, Label::LOCK).filter(|all| !all.is_empty()).map(|all| lock(parent, all)),
-    };
-    let mut queues: Vec<_> = by_parent.keys().filter_map(queue).collect();
-    queues.sort_by(|one, other| one.path.cmp(&other.path));
-    queues
-}
-
 /// Returns a stream that yields whenever a contender may have joined or left the lock or election at `path`. It also
 /// yields at the start, and finishes when the client is closed.
 pub fn changes(client: &Client, path: &str) -> impl Stream<Item = ()> + Send + use<> {
     let parents = [path.to_owned(), paths::join(path, queue::WAITERS), paths::join(path, queue::LEASES)];
     stream::select_all(parents.map(|parent| client.watch(&parent).children())).map(drop)
-}
-
-/// Returns the service and the id of the instance that an ephemeral node below `/services` registers. This does no I/O.
-#[doc(hidden)]
-pub fn instance_name(node: &str) -> Option<(&str, &str)> {
-    node.strip_prefix(SPRING_ROOT)?.strip_prefix('/')?.rsplit_once('/')
 }
 
 /// Deletes the entry with this fencing token from the queue at `path`, and returns it. Returns `None` if there is no such
