@@ -137,7 +137,7 @@ fn slow_links_hung_proxies_and_renewed_tokens_cost_nothing_unless_a_former_rule_
 }
 
 #[test]
-#[ignore = "second tier: long"]
+#[ignore = "slow: .ci/slow simulation"]
 fn early_handovers_violate_no_guarantee_and_coincide_with_every_event() {
     let output = simulate(&["--seeds", "12", "--scenario", "handover"]);
 
@@ -191,7 +191,7 @@ fn a_vote_that_is_not_durable_fails_the_seed() {
 }
 
 #[test]
-#[ignore = "second tier: long"]
+#[ignore = "slow: .ci/slow simulation"]
 fn a_member_that_exits_without_a_fault_fails_the_seed() {
     let output = simulate(&["--seed", "1", "--no-faults", "--plant", "end-without-a-fault"]);
 
@@ -200,7 +200,7 @@ fn a_member_that_exits_without_a_fault_fails_the_seed() {
 }
 
 #[test]
-#[ignore = "second tier: long"]
+#[ignore = "slow: .ci/slow simulation"]
 fn a_panic_in_a_task_fails_the_seed_and_the_printed_arguments_reproduce_it() {
     let hunt = simulate(&["--seeds", "1", "--hours", "0.5", "--chance", "2", "--inject", "panic-in-a-task"]);
 
