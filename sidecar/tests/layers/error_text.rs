@@ -53,11 +53,6 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a panic has only a message, and only a hint depends on it",
     },
     Exception {
-        file: "sdk/src/admin/status.rs",
-        code: &["warning.starts_with(trouble)"],
-        reason: "servers before 0.8.0 do not separate the warnings about members from the others",
-    },
-    Exception {
         file: "sidecar/cli/src/lib.rs",
         code: &[" is not in ", "match (cause.as_str(), range)"],
         reason: "clap's errors for ranges and booleans are strings, and only a hint depends on them",
