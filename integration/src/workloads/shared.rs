@@ -120,8 +120,7 @@ async fn rewrite(client: Client, cache: Cache<u64>, rest: Duration, stop: Cancel
     Ok(())
 }
 
-/// Replaces a node that no other client writes, and sets it on the mzxid of an earlier node and then on its own. Below
-/// feature level 9, both writes are refused.
+/// Replaces a node that no other client writes, and sets it on the mzxid of an earlier node and then on its own.
 async fn recreate(client: Client, mut earlier: u64, rest: Duration, stop: CancellationToken) -> Result<()> {
     while !stop.is_cancelled() {
         pause(rest).await;

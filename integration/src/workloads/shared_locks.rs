@@ -139,7 +139,7 @@ impl Contender {
         self.hold(&guard, chosen, 1).await
     }
 
-    /// Acquires one mutex at a time, as version 0.7.0 does for `lock_all`.
+    /// Acquires one mutex at a time, as nested calls do.
     async fn use_accounts_in_turn(&self, client: &Client, chosen: &mut [Resource<'_>]) -> Result<()> {
         chosen.sort_unstable();
         let mut guards = Vec::new();

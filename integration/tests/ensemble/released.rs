@@ -11,12 +11,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::OsStr,
     fmt::Display,
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -138,15 +137,15 @@ async fn restore(cluster: &mut Cluster, commit: &str) -> Result<()> {
     Ok(())
 }
 
-/// Starts the observer and the voters of a sample with this binary.
-async fn start_sample(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -> Result<()> {
-    start_observer(cluster, sample, binary).await?;
-    VOTERS.into_iter().try_for_each(|id| start_in_sample(cluster, id, binary))?;
+/// Starts the observer and the voters of a sample.
+async fn start_sample(cluster: &mut Cluster, sample: Sample) -> Result<()> {
+    start_observer(cluster, sample).await?;
+    VOTERS.into_iter().try_for_each(|id| start_in_sample(cluster, id))?;
     cluster.all_ready().await
 }
 
 /// Restores a sample, and starts only its observer.
-async fn start_observer(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -> Result<()> {
+async fn start_observer(cluster: &mut Cluster, sample: Sample) -> Result<()> {
     restore(cluster, sample.commit).await?;
     // The observer has stored these feed addresses.
     let list = cluster.list(&VOTERS);
@@ -157,7 +156,7 @@ async fn start_observer(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -
     }
 
     // The observer starts alone, because with an upstream it would silently replace data that it cannot read.
-    start_in_sample(cluster, OBSERVER, binary)?;
+    start_in_sample(cluster, OBSERVER)?;
     let admin = cluster.admin_address(OBSERVER);
     let loaded = eventually("the observer has loaded its data", SOON, || async {
         let status = quorate_integration::admin::status(admin).await?;
@@ -168,8 +167,8 @@ async fn start_observer(cluster: &mut Cluster, sample: Sample, binary: &OsStr) -
     Ok(())
 }
 
-/// Starts one machine of a sample with this binary.
-fn start_in_sample(cluster: &mut Cluster, id: u8, binary: &OsStr) -> Result<()> {
+/// Starts one machine of a sample.
+fn start_in_sample(cluster: &mut Cluster, id: u8) -> Result<()> {
     let mut arguments = cluster.arguments(id);
     if id == OBSERVER {
         for flag in ["--id", "--peer-addr"] {
@@ -177,8 +176,8 @@ fn start_in_sample(cluster: &mut Cluster, id: u8, binary: &OsStr) -> Result<()> 
             arguments.drain(at..at + 2);
         }
     }
-    let mut command = Command::new(binary);
-    command.args(arguments).stdin(Stdio::null());
+    let mut command = process::command()?;
+    command.args(arguments);
     cluster.start_with(id, command)
 }
 
@@ -331,7 +330,7 @@ fn data_opens_whole_after_a_crash_while_its_level_is_raised() {
 fn observer_serves_no_data_below_the_lowest_feature_level() {
     for (sample, expected) in [(V0_8, 503), (V0_9, 200)] {
         on_sample_ports(Options { http: true, ..sample_options(4) }, async |cluster| {
-            start_observer(cluster, sample, process::binary()?.as_os_str()).await?;
+            start_observer(cluster, sample).await?;
 
             let (status, body) =
                 quorate_integration::admin::get(cluster.http_address(OBSERVER), "/api/v1/services/kept").await?;
@@ -347,7 +346,7 @@ fn observer_serves_no_data_below_the_lowest_feature_level() {
 fn voters_and_observer_open_their_data_whole() {
     for sample in SAMPLES {
         on_sample_ports(sample_options(4), async |cluster| {
-            start_sample(cluster, sample, process::binary()?.as_os_str()).await?;
+            start_sample(cluster, sample).await?;
 
             ensure!((raises(cluster) == 0) == (sample.commit == V0_9.commit), "only older data must be raised");
             // This comes first, because on a slow machine the session expires during the other checks.
@@ -363,7 +362,7 @@ fn cache_files_and_stored_registrations_open_whole() {
     on_sample_ports(Options { http: true, ..sample_options(4) }, async |cluster| {
         cache_files_open(cluster, V0_3).await?;
 
-        start_sample(cluster, V0_3, process::binary()?.as_os_str()).await?;
+        start_sample(cluster, V0_3).await?;
         let client = Client::builder(cluster.endpoints()).connect().await?;
         instances_are_registered_again(&client).await?;
         close(client).await
@@ -383,7 +382,7 @@ fn sessions_and_recipes_open(sample: Sample, job_runs: usize) {
     on_sample_ports(Options { http: true, ..sample_options(4) }, async |cluster| {
         cache_files_open(cluster, sample).await?;
 
-        start_sample(cluster, sample, process::binary()?.as_os_str()).await?;
+        start_sample(cluster, sample).await?;
 
         let resumed = eventually("the observer resumes its stored session", SOON, || async {
             let listed = done(&["session", "list", "--endpoint", &cluster.endpoint(OBSERVER), "--auth", ROOT]).await?;

@@ -216,7 +216,7 @@ async fn callers_of_one_and_of_several_keys_neither_deadlock_nor_starve_nor_over
                 let mut keys = random.choose_multiple(0..KEYS, count);
                 let time = Duration::from_millis(random.u64(..3));
                 if number % 4 == 1 {
-                    // One at a time, as version 0.7.0 does.
+                    // One at a time, as nested calls do.
                     keys.sort_unstable();
                     let mut guards = Vec::new();
                     for &key in &keys {

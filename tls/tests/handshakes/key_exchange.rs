@@ -100,7 +100,7 @@ async fn client_connects_to_servers_without_the_hybrid() {
     }
 }
 
-/// A server of 0.8.0 follows this order.
+/// A server without a preference of its own follows this order.
 #[tokio::test]
 async fn client_offers_the_hybrid_and_then_the_fastest_curve() {
     let client = Connector::new(Pki::new().nobody(), &[]);
