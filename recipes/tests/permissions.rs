@@ -549,7 +549,7 @@ async fn denied_tasks_are_reported_without_failing_a_probe_and_recover() {
     };
     let operator = async |health: Health| {
         eventually("healthy tasks", is_healthy).await;
-        let is_started = async || setup.other.exists("/jobs-index/work/rare").await.unwrap().is_some();
+        let is_started = async || setup.other.exists("/jobs-index/%2Fwork%2Frare").await.unwrap().is_some();
         eventually("the start of the rare job", is_started).await;
 
         setup.grant("/tasks-status").await;
