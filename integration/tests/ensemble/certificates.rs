@@ -70,8 +70,10 @@ fn expired_member_certificates_block_only_new_connections() {
         let arguments =
             ["--tls-cert", &file("members.pem"), "--tls-key", &file("members-key.pem"), "--tls-ca", &file("ca.pem")];
         cluster.set_arguments(arguments.map(str::to_owned).to_vec());
-        let tls = pki.issue("web").await?;
-        let connect = |cluster: &Cluster| Client::builder(by_tls(cluster)).tls(tls.clone()).connect();
+        pki.issue("web").await?;
+        // Clients that shared their settings could resume a TLS session, which skips the check of the certificate.
+        let tls = || pki.nobody().certificate(pki.path("web.pem"), pki.path("web-key.pem"));
+        let connect = |cluster: &Cluster| Client::builder(by_tls(cluster)).tls(tls()).connect();
         let mut lasts = BEGINS_WITHIN;
         let client = loop {
             cluster.kill_all().await?;
