@@ -333,7 +333,7 @@ fn observer_serves_no_data_below_the_lowest_feature_level() {
             start_observer(cluster, sample).await?;
 
             let (status, body) =
-                quorate_integration::admin::get(cluster.http_address(OBSERVER), "/api/v1/services/kept").await?;
+                quorate_integration::admin::get(cluster.http_address(OBSERVER), "/api/v1/services").await?;
 
             ensure!(status == expected, "the observer of {} responds with {status}: {body}", sample.commit);
             ensure!(status == 200 || body.contains("the feature level is below 9"), "{body}");
@@ -349,6 +349,9 @@ fn voters_and_observer_open_their_data_whole() {
             start_sample(cluster, sample).await?;
 
             ensure!((raises(cluster) == 0) == (sample.commit == V0_9.commit), "only older data must be raised");
+            for id in cluster.ids() {
+                ensure!(!cluster.log(id).contains("upgrade finish"), "machine {id} gives needless advice");
+            }
             // This comes first, because on a slow machine the session expires during the other checks.
             session_resumes(cluster).await?;
             has_every_node(cluster, &stored_nodes(&[V0_1, sample.commit])?).await?;

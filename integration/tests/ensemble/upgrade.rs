@@ -174,6 +174,8 @@ fn rolling_upgrade_from_level_8_says_what_to_run_first() {
             Ok(())
         });
         is_ready.await?;
+        let refused = Admin::new([cluster.endpoint(1)])?.issue_token("web").await.map_err(|error| error.to_string());
+        ensure!(refused.as_ref().is_err_and(|error| error.contains("`quorate upgrade finish`")), "{refused:?}");
 
         let finished = done(&["upgrade", "finish", "--endpoint", &old_members, "--auth", ROOT]).await?;
         ensure!(finished["level_before"] == 8 && finished["level"] == 9, "{finished}");

@@ -27,8 +27,8 @@ pub(crate) enum Failure {
     NotPermitted(String),
     /// The member lacks a feature that the session needs.
     #[error(
-        "the server at {0} is too old: this client needs version 0.9.0 or later, at feature level 9; upgrade all \
-         servers, then run `quorate upgrade finish`"
+        "the server at {0} is too old: this client needs version 0.9.0 or later, at feature level 9; run \
+         `quorate upgrade finish` once all servers have at least that version"
     )]
     TooOld(String),
     /// The member rejected the request for another reason.

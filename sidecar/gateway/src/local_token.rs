@@ -95,7 +95,7 @@ pub(crate) async fn read(path: &Path) -> Result<String, TokenFileError> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[quorate_testkit::test]
     async fn token_file_is_decoded_or_rejected_without_its_contents() {
         let file = tempfile::NamedTempFile::new().unwrap();
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate::{Error, MemberCondition, MemberInfo, MemberStatus, Role};
-use quorate_tree::{LEVEL_MAX, MemberId};
+use quorate_tree::{LEVEL_MAX, LEVEL_MIN, MemberId, VERSION_MIN};
 
 use super::problem::{Problem, Severity};
 
@@ -85,8 +85,14 @@ pub fn problems(answers: &[(String, Result<MemberStatus, Error>)], indirect: &[M
         ),
         _ => {}
     }
-    // The highest level of another version is not known.
-    if best.ready && best.version == env!("CARGO_PKG_VERSION") && best.level < LEVEL_MAX {
+    if best.ready && best.level < LEVEL_MIN {
+        report(
+            Severity::Warning,
+            format!("the feature level is {}, but this version serves clients only from level {LEVEL_MIN}", best.level),
+            &format!("with all servers on {VERSION_MIN}, run `quorate upgrade finish` before you upgrade them further"),
+        );
+    } else if best.ready && best.version == env!("CARGO_PKG_VERSION") && best.level < LEVEL_MAX {
+        // The highest level of another version is not known.
         report(
             Severity::Warning,
             format!(

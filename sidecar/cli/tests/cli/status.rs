@@ -87,7 +87,7 @@ async fn check_warns_until_an_upgrade_is_finished() {
     unfinished.level -= 1;
     let found = |status| format!("{:?}", problems(&[(ensemble.endpoint(1), Ok(status))], &[]));
 
-    assert!(found(unfinished).contains("`quorate upgrade finish`"));
+    assert!(found(unfinished).contains("`quorate upgrade finish` before you upgrade"));
     assert!(!found(finished).contains("upgrade"));
 }
 

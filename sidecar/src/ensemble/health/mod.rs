@@ -3,6 +3,7 @@
 pub(super) mod disk_space;
 pub(super) mod divergence;
 pub(super) mod liveness;
+pub(super) mod low_level;
 pub(super) mod memory;
 pub(super) mod peers;
 pub(super) mod progress;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_tree::Tree;
+use quorate_tree::{LEVEL_MIN, Tree};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until},
@@ -15,6 +15,7 @@ use crate::{
         health::{
             disk_space::monitor_observer_disk,
             liveness::{CHECK_EVERY, Part},
+            low_level::warn_of_low_level,
             status::{NotReady, Readiness},
         },
         topology::upstream::UpstreamView,
@@ -39,7 +40,12 @@ pub(super) async fn check_health(
         }
     });
     let all = async {
-        tokio::join!(liveness, watch_readiness(&view, &parts, &readiness), monitor_observer_disk(&parts.space))
+        tokio::join!(
+            liveness,
+            watch_readiness(&view, &parts, &readiness),
+            warn_of_low_level(readiness.subscribe(), parts.timing),
+            monitor_observer_disk(&parts.space)
+        )
     };
     parts.stop.run_until_cancelled(all).await;
     readiness.send_replace(Readiness { missing: vec![NotReady::NoLeader, NotReady::NotJoined] });
@@ -72,7 +78,7 @@ async fn watch_readiness(view: &UpstreamView, parts: &Parts, readiness: &watch::
             }
             goal = (ours < index).then_some((index, since));
         }
-        let missing = match lost_at {
+        let mut missing = match lost_at {
             // Report `NotJoined` too, so that read-only clients do not mistake an empty tree for the last state.
             None if ours == 0 => vec![NotReady::NoLeader, NotReady::NotJoined],
             None => vec![NotReady::NoLeader],
@@ -80,11 +86,13 @@ async fn watch_readiness(view: &UpstreamView, parts: &Parts, readiness: &watch::
             Some(_) => vec![NotReady::CatchingUp],
         };
         let is_catching_up = missing == [NotReady::CatchingUp];
-        let next = Readiness::at_level(parts.replica.read(Tree::level), missing);
-        if *readiness.borrow() != next {
-            info!(ready = next.is_ready(), missing = ?next.missing, "readiness");
-            next.warn_of_low_level();
-            readiness.send_replace(next);
+        let is_complete = missing.iter().all(|what| *what == NotReady::NoLeader);
+        if is_complete && parts.replica.read(Tree::level) < LEVEL_MIN {
+            missing.push(NotReady::LowLevel);
+        }
+        if readiness.borrow().missing != missing {
+            info!(ready = missing.is_empty(), ?missing, "readiness");
+            readiness.send_replace(Readiness { missing });
         }
         // Both senders live as long as the ensemble.
         tokio::select! {

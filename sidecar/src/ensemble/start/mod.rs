@@ -21,6 +21,7 @@ use super::{
         disk_space::FreeSpaceMonitor,
         divergence::{DigestExchange, DigestMarks},
         liveness::LivenessCheck,
+        low_level::warn_of_low_level,
         peers::{PeerHealth, monitor_peers},
         readiness::ReadinessWatcher,
         stalled_disk::StalledDiskMonitor,
@@ -495,5 +496,7 @@ impl Member {
             timing: self.timing,
         };
         self.spawn("readiness", |stop| watcher.run(stop));
+        let warn = warn_of_low_level(self.parts.readiness.clone(), self.timing);
+        self.spawn("low level", |stop| async move { _ = stop.run_until_cancelled(warn).await });
     }
 }

@@ -82,6 +82,20 @@ async fn majority_bootstraps_at_the_highest_level_and_the_last_member_joins_late
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
+async fn member_that_restarts_alone_does_not_blame_the_feature_level() {
+    let mut cluster = Cluster::started(3).await;
+    for member in 1..=3 {
+        cluster.kill(member).await;
+    }
+
+    cluster.start(1).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+
+    assert_eq!(cluster.member(1).ensemble.readiness().borrow().missing, [NotReady::NoLeader, NotReady::LogNotApplied]);
+    cluster.stop().await;
+}
+
+#[quorate_testkit::test(worker_threads = 2)]
 async fn writes_survive_a_crash_of_all_members() {
     let mut cluster = Cluster::started(3).await;
     let session = cluster.member(1).open_session(10_000).await;

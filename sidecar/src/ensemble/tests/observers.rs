@@ -9,7 +9,9 @@ use futures_util::{
 };
 use openraft::EntryPayload;
 use quorate_proto::peer;
-use quorate_tree::{Author, Command, LEVEL_MAX, MemberId, OBSERVER_LANES_MAX, Op, SessionId, StreamPosition};
+use quorate_tree::{
+    Author, Command, LEVEL_MAX, LEVEL_MIN, MemberId, OBSERVER_LANES_MAX, Op, SessionId, StreamPosition,
+};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{PATIENCE, set};
@@ -148,6 +150,20 @@ async fn observer_with_a_forbidden_proposal_is_disconnected() {
 
     open_session(&observer).await;
     assert_eq!(kit.agreed().await.unwrap().0, before + 2, "only an enrollment and a session were applied");
+}
+
+#[quorate_testkit::test]
+async fn observer_that_is_too_old_is_rejected_with_the_version_that_it_needs() {
+    let (kit, ..) = member_and_observer().await;
+    let socket = TcpStream::connect(kit.parts(1).1.feed.as_ref().unwrap().address.to_string()).await.unwrap();
+    let me = peer::Observer { process: 7, level_max: LEVEL_MIN - 1, ..Default::default() };
+    let opening = peer::StreamOpening { greeting: None, kind: peer::StreamKind::Uplink.into(), observer: Some(me) };
+
+    let frames = stream::pending::<peer::UpFrame>();
+    let answers = peers::stream::open::<_, _, peer::DownFrame>(socket, opening, frames).await;
+
+    let offer = std::pin::pin!(answers.unwrap()).next().await.unwrap().unwrap().offer.unwrap();
+    assert!(offer.refusal.contains("version 0.9.0 or later"), "{offer:?}");
 }
 
 #[quorate_testkit::test]

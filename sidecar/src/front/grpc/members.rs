@@ -9,10 +9,18 @@ use tonic::{Code, Status};
 use crate::{
     advice::Diagnostic,
     config::Address,
-    ensemble::{MemberList, MembersError},
+    ensemble::{MemberList, MembersError, NotReady},
     front::Member,
     telemetry::audit::AuditedOperation,
 };
+
+/// Rejects an administrative change that a low feature level may not allow.
+pub(super) fn check_level(member: &Member) -> Result<(), Status> {
+    if member.ensemble().readiness().borrow().missing.contains(&NotReady::LowLevel) {
+        return Err(Diagnostic::from(&NotReady::LowLevel).into_status(Code::FailedPrecondition));
+    }
+    Ok(())
+}
 
 /// Makes the caller fail over to another endpoint if this server has not joined yet.
 pub(super) fn check_joined(member: &Member, operation: &str) -> Result<(), Status> {
@@ -46,6 +54,7 @@ pub(super) async fn change(
     audited: &mut AuditedOperation,
 ) -> Result<proto::ChangeMembersReply, Status> {
     check_joined(member, "change the membership")?;
+    check_level(member)?;
     let mut members = BTreeMap::new();
     for proto::MemberPlace { id, peer_address } in request.members {
         let wrong = |error: &dyn std::fmt::Display| {

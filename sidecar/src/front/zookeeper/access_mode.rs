@@ -98,7 +98,7 @@ mod tests {
             assert!(!is_leaderless(&readiness(missing)), "{missing:?}");
         }
         assert!(!is_leaderless(&readiness(&[NotReady::Diverged, NotReady::NoLeader])));
-        assert!(!is_leaderless(&Readiness::at_level(8, vec![NotReady::NoLeader])));
+        assert!(!is_leaderless(&readiness(&[NotReady::NoLeader, NotReady::LowLevel])));
     }
 
     #[tokio::test(start_paused = true)]

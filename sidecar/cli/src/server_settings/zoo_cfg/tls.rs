@@ -108,7 +108,7 @@ impl Tls {
         let trust_store =
             self.peer_trust_store.as_ref().or(self.trust_store.as_ref()).ok_or("no trust store is set")?;
         // A server that calls itself 0.0.0.0 cannot check the name in its certificate. With a PEM file it uses TLS
-        // nevertheless, because its peers may be of version 0.2, which does.
+        // nevertheless, because its peers do so during a rolling upgrade from 0.9.0.
         let is_pem = || fs::read(key_store).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("-----BEGIN"));
         let host = advertised.filter(|address| !(address.is_unspecified() && is_pem())).map(Address::host);
         self.load(key_store, Some(trust_store), host, ChainCheck::Required(trust_store.clone()))
