@@ -34,6 +34,11 @@ pub(super) enum Problem {
     Read(#[from] io::Error),
     #[error("the file is not valid text; save it as UTF-8")]
     Undecodable,
+    #[error(
+        "{key} is not ASCII and a comment is not valid UTF-8, so version 0.9.0 has stored any data at a garbled path; \
+         move the data to this path, and save the file as UTF-8"
+    )]
+    GarbledDirectory { key: String },
     #[error("{0}; write a literal backslash as `\\\\`")]
     Escape(#[from] BadEscape),
     #[error("invalid value `{value}` for {key}: expected {wanted}{}", if value.contains('#') { " (a comment must be on its own line)" } else { "" })]
