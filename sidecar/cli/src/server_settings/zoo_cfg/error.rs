@@ -36,9 +36,9 @@ pub(super) enum Problem {
     Undecodable,
     #[error(
         "{key} is not ASCII and a comment is not valid UTF-8, so version 0.9.0 has stored any data at a garbled path; \
-         move the data to this path, and save the file as UTF-8"
+         move the data to {path}, and save the file as UTF-8"
     )]
-    GarbledDirectory { key: String },
+    GarbledDirectory { key: String, path: String },
     #[error("{0}; write a literal backslash as `\\\\`")]
     Escape(#[from] BadEscape),
     #[error("invalid value `{value}` for {key}: expected {wanted}{}", if value.contains('#') { " (a comment must be on its own line)" } else { "" })]

@@ -355,9 +355,13 @@ fn keys_of(path: &Path) -> Result<BTreeMap<String, Property>, ZooCfgError> {
         let line = property.line;
         // The member would otherwise start without its data.
         let is_directory = matches!(property.key.as_str(), "dataDir" | "dataLogDir");
-        let has_unescaped_unicode = !property.value.is_ascii() && text.contains(&property.value);
+        let has_unescaped_unicode = property.value.chars().any(|c| !c.is_ascii() && text.contains(c));
         if is_directory && has_unescaped_unicode && quorate_common::text::decode(&bytes).is_err() {
-            return Err(ZooCfgError::new(path, line, Problem::GarbledDirectory { key: property.key }));
+            return Err(ZooCfgError::new(
+                path,
+                line,
+                Problem::GarbledDirectory { key: property.key, path: property.value },
+            ));
         }
         if !is_server(&property.key)
             && Reason::of(&property.key) == Reason::Unknown

@@ -348,8 +348,10 @@ fn latin1_is_accepted_only_in_comments() {
     let error = read_bytes(b"tickTime=500\ndataDir=/donn\xe9es").unwrap_err();
     assert!(error.ends_with("latin1.cfg, line 2: the file is not valid text; save it as UTF-8"), "{error}");
 
-    let error = read_bytes(b"# ge\xe4ndert\ndataDir=/donn\xc3\xa9es").unwrap_err();
-    assert!(error.contains("line 2: dataDir is not ASCII") && error.contains("move the data"), "{error}");
+    for path in ["/données", "/mes\\ données", "/don\\\n  nées"] {
+        let error = read_bytes(&[b"# ge\xe4ndert\ndataDir=", path.as_bytes()].concat()).unwrap_err();
+        assert!(error.contains("line 2: dataDir is not ASCII") && error.contains("move the data"), "{error}");
+    }
     read_bytes(b"# ge\xe4ndert\ndataDir=/donn\\u00e9es").unwrap();
     read_bytes("# geändert\ndataDir=/données".as_bytes()).unwrap();
 }
