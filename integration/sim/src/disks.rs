@@ -33,20 +33,21 @@ pub(crate) fn flip_a_bit(disk: &Path) -> io::Result<()> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if entry.file_type()?.is_dir() { dirs.push(entry.path()) } else { files.push(entry.path()) }
+            if entry.file_type()?.is_dir() {
+                dirs.push(entry.path());
+            } else if entry.metadata()?.len() > 0 {
+                files.push(entry.path());
+            }
         }
     }
     files.sort();
     let mut random = machine::random();
     let Some(path) = random.choice(&files) else { return Ok(()) };
     let file = fs::File::options().read(true).write(true).open(path)?;
-    let length = file.metadata()?.len();
-    if length > 0 {
-        let offset = random.u64(..length.min(64 << 10));
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, offset)?;
-        info!(file = %path.display(), offset, "flipped a bit");
-        file.write_all_at(&[byte[0] ^ 1 << random.u8(..8)], offset)?;
-    }
+    let offset = random.u64(..file.metadata()?.len().min(64 << 10));
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)?;
+    info!(file = %path.display(), offset, "flipped a bit");
+    file.write_all_at(&[byte[0] ^ 1 << random.u8(..8)], offset)?;
     Ok(())
 }

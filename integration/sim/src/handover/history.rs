@@ -48,7 +48,7 @@ pub(super) struct PendingRequest(SharedHistory);
 pub(super) enum Deletion {
     /// The first node, with or without the second.
     Eviction,
-    /// Only the node for kazoo. The entry stays valid, but its release may be rejected at first.
+    /// Only the node for kazoo. The entry stays valid.
     SecondNode,
 }
 
@@ -164,8 +164,7 @@ impl History {
             return Ok(());
         }
         for earlier in view.entries.iter().filter(|path| sequence(path) < sequence(&holder.path)) {
-            let may_be_rejected = self.has_low_disks || self.is_requested(earlier, Deletion::SecondNode);
-            let is_retried = may_be_rejected && self.has_ended_in(earlier, holder);
+            let is_retried = self.has_low_disks && self.has_ended_in(earlier, holder);
             ensure!(is_retried, "{} was granted while {earlier} was ahead of it in the queue", holder.path);
         }
         self.grants[index].view = Some(view);

@@ -54,7 +54,7 @@ impl Plan {
         for _ in 0..random.u8(..3) {
             self.add_short(random.u8(1..self.clients_host()), pick(&OUTAGES, random), random);
         }
-        if random.u8(..3) == 0 {
+        if random.u8(..3) < 2 {
             // A release is declined if it follows a declined write.
             let at = random.u64(..1_000);
             for member in 1..=self.members {
