@@ -12,6 +12,11 @@ use tonic_types::{ErrorDetails, StatusExt};
 pub(crate) const REJOIN: &str = "if the other members have a quorum, move the data directory away and restart with an \
                                  empty one, otherwise keep it and see docs/operations/backup-and-recovery.md";
 
+/// The hint for a member with an empty data directory.
+pub(crate) const EMPTY_DISK: &str = "for a first installation, run `quorate init`; otherwise start the members that have \
+                                     data, and if too many disks are lost, run `quorate recover` on a surviving one or \
+                                     `quorate snapshot restore`";
+
 /// The hint for a failed file operation.
 pub(crate) const CHECK_DISK: &str = "check the path, its permissions, and the disk's free space and health";
 

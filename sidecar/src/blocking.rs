@@ -6,11 +6,15 @@
 use std::{
     any::Any,
     marker::PhantomData,
+    ops::{Deref, DerefMut},
     pin::Pin,
     task::{Context, Poll},
 };
 
-use tokio::task::{JoinError, JoinHandle};
+use tokio::{
+    runtime::Handle,
+    task::{JoinError, JoinHandle},
+};
 
 type Output = Box<dyn Any + Send>;
 
@@ -37,4 +41,37 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 fn spawn_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
     tokio::task::spawn_blocking(work)
+}
+
+/// Owns open files, and closes them on the blocking pool. On a network volume, closing waits for the file server.
+#[derive(Debug)]
+pub(crate) struct ClosedOnPool<T: Send + 'static>(Option<T>);
+
+impl<T: Send> ClosedOnPool<T> {
+    pub(crate) fn new(files: T) -> Self {
+        Self(Some(files))
+    }
+}
+
+impl<T: Send> Deref for ClosedOnPool<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_ref().expect("only `drop` takes the value")
+    }
+}
+
+impl<T: Send> DerefMut for ClosedOnPool<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.as_mut().expect("only `drop` takes the value")
+    }
+}
+
+impl<T: Send> Drop for ClosedOnPool<T> {
+    fn drop(&mut self) {
+        if Handle::try_current().is_ok() {
+            let files = self.0.take();
+            spawn_blocking(move || drop(files));
+        }
+    }
 }

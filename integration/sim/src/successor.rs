@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
 use quorate_integration::{ensemble::Ensemble, eventually::SOON};
-use quorate_sidecar::internal::backup::{self, ClockPolicy, FirstMember};
+use quorate_sidecar::internal::backup::{self, ClockPolicy, FirstMember, Purpose};
 use quorate_tree::MemberId;
 use tokio::{runtime, sync::oneshot};
 use tracing::info;
@@ -58,6 +58,6 @@ async fn run_command(method: Method, dir: &Path, first: &FirstMember) -> Result<
             Some(backup::look(dir).await?.contents.zxid),
             backup::recover(dir, first, ClockPolicy::Check).await?.0.zxid,
         ),
-        Method::Restore => (None, backup::restore(Path::new(BACKUP), dir, first, ClockPolicy::Check).await?.zxid),
+        Method::Restore => (None, backup::restore(Path::new(BACKUP), dir, first, Purpose::Replace, ClockPolicy::Check).await?.zxid),
     })
 }

@@ -46,7 +46,7 @@ pub struct Command {
     >,
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 30, 31, 32, 33, 34, 35, 36"
+        tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -87,6 +87,8 @@ pub mod command {
         ChangeMembers(super::ChangeMembers),
         #[prost(message, tag = "36")]
         EnrolObserver(super::EnrolObserver),
+        #[prost(message, tag = "37")]
+        AdvanceZxid(super::AdvanceZxid),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -259,6 +261,13 @@ pub struct RaiseLevel {
     #[prost(uint32, tag = "1")]
     pub level: u32,
 }
+/// Advances the zxid to that of a time, unless it is already higher. Requires feature level 10.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceZxid {
+    /// Milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub clock_ms: i64,
+}
 /// Replaces the access policy and the tokens, unless they have changed concurrently.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAccess {
@@ -359,8 +368,8 @@ pub struct Greeting {
     /// Identifies the membership change that produced `list`; 0 before the first change.
     #[prost(uint64, tag = "17")]
     pub list_version: u64,
-    /// Set by a member that has not joined, if it replaces a lost data directory or waits to be added. Such a member never
-    /// bootstraps an ensemble.
+    /// Set by a member that has not joined, if it replaces a lost data directory or waits to be added. Such a member takes
+    /// no part in a new ensemble.
     #[prost(bool, tag = "18")]
     pub awaits_members: bool,
     /// Only in a response to `Greet`: the requester's data directory belongs to a member that has been removed.
@@ -372,7 +381,7 @@ pub struct Greeting {
     /// Members that were removed from `list` but still participate, in the same format. One of them may be the leader.
     #[prost(string, tag = "30")]
     pub leaving: ::prost::alloc::string::String,
-    /// The zxid at which a restore or recovery created the ensemble; 0 if it was bootstrapped empty. Together with
+    /// The zxid at which a restore or recovery created the ensemble; 0 if it started empty. Together with
     /// `ensemble_id`, it tells whether one ensemble is the successor of another.
     #[prost(uint64, tag = "31")]
     pub first_zxid: u64,
@@ -389,6 +398,15 @@ pub struct Greeting {
     /// knows only its settings, whose addresses may be newer than those in `list`.
     #[prost(string, tag = "35")]
     pub configured_list: ::prost::alloc::string::String,
+    /// This member's clock, in milliseconds since 1970.
+    #[prost(int64, tag = "36")]
+    pub clock_ms: i64,
+}
+/// The id that is proposed for a new ensemble, or in a response, the id of the ensemble that exists.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnsembleId {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
 }
 /// The status that a member reports about itself, so that its peers can show it to operators.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1107,6 +1125,28 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "ListObservers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Passes `quorate.v1.Admin.Initialize` on to the member with the lowest id, which alone creates an ensemble.
+        pub async fn initialize(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnsembleId>,
+        ) -> std::result::Result<tonic::Response<super::EnsembleId>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.peer.v1.Peer/Initialize",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.peer.v1.Peer", "Initialize"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1152,6 +1192,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ObserversRequest>,
         ) -> std::result::Result<tonic::Response<super::ObserverReports>, tonic::Status>;
+        /// Passes `quorate.v1.Admin.Initialize` on to the member with the lowest id, which alone creates an ensemble.
+        async fn initialize(
+            &self,
+            request: tonic::Request<super::EnsembleId>,
+        ) -> std::result::Result<tonic::Response<super::EnsembleId>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -1476,6 +1521,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListObserversSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.peer.v1.Peer/Initialize" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitializeSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::EnsembleId>
+                    for InitializeSvc<T> {
+                        type Response = super::EnsembleId;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EnsembleId>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::initialize(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitializeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

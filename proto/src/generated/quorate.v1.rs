@@ -1747,6 +1747,18 @@ pub struct ChangeMembersReply {
     pub version: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitializeRequest {
+    /// A random, non-zero ID for the new ensemble. Repeat it in a retry, which then has the same reply.
+    #[prost(fixed64, tag = "1")]
+    pub ensemble_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitializeReply {
+    /// False if a member has the data of another ensemble. The request has then changed nothing.
+    #[prost(bool, tag = "1")]
+    pub created: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishUpgradeRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishUpgradeReply {
@@ -2278,6 +2290,32 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Status"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a new ensemble, unless a member already has data. It replies before the ensemble serves clients. Fails with
+        /// UNAVAILABLE while a listed member does not respond, or FAILED_PRECONDITION if the members' lists differ.
+        pub async fn initialize(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitializeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitializeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/Initialize",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Admin", "Initialize"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the sessions of the whole ensemble from this member's replica, ordered by ID, one page at a time.
         pub async fn list_sessions(
             &mut self,
@@ -2686,6 +2724,12 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status>;
+        /// Creates a new ensemble, unless a member already has data. It replies before the ensemble serves clients. Fails with
+        /// UNAVAILABLE while a listed member does not respond, or FAILED_PRECONDITION if the members' lists differ.
+        async fn initialize(
+            &self,
+            request: tonic::Request<super::InitializeRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitializeReply>, tonic::Status>;
         /// Lists the sessions of the whole ensemble from this member's replica, ordered by ID, one page at a time.
         async fn list_sessions(
             &self,
@@ -2911,6 +2955,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/Initialize" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitializeSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::InitializeRequest>
+                    for InitializeSvc<T> {
+                        type Response = super::InitializeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InitializeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::initialize(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitializeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -31,7 +31,7 @@ use crate::{
     Boot, Error, Result, Service, calls, development,
     error::context,
     management::Management,
-    member::{Member, restart_process},
+    member::{Member, initialize_if_requested, restart_process},
     middleware,
     server::{Limits, ListenAddress, Server, ServerTls},
     service::MigrationOutcome,
@@ -199,6 +199,9 @@ impl Starter {
     /// signal, or if blocked code prevents the shutdown. After a fatal error of an embedded member, it exits with the
     /// code of `quorate serve`.
     ///
+    /// With the `embedded` feature, a program whose only argument is `quorate-init` does not start the service. It creates
+    /// the ensemble from the running replicas, as `quorate init` does, and returns.
+    ///
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the wiring fails. Also fails if the ensemble rejects the
     /// client, or is unreachable for a minute and `quorate.start-offline` does not apply.
@@ -223,6 +226,9 @@ impl Starter {
         // A test has a namespace of its own, whatever its files select.
         if launcher.test_client.is_none() {
             settings::environment::reject_ignored(&local)?;
+            if initialize_if_requested(&local).await? {
+                return Ok(());
+            }
         }
         let telemetry = if telemetry { Some(Telemetry::init(&local)?) } else { None };
         tracing::info!(service = local.name, profiles = ?local.profiles, "service is starting");

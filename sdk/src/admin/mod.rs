@@ -24,6 +24,7 @@ use crate::{
 pub(crate) mod access;
 pub(crate) mod backup;
 pub(crate) mod ephemerals;
+mod init;
 pub(crate) mod members;
 pub(crate) mod observers;
 pub(crate) mod status;

@@ -76,7 +76,7 @@ impl SessionView {
     }
 
     /// Returns the ID of the session's ensemble, or 0 if the server is too old to report it. A restore, a recovery and a
-    /// new bootstrap all change the ID.
+    /// `quorate init` all change the ID.
     pub fn ensemble_id(&self) -> u64 {
         self.inner.ensemble_id
     }

@@ -37,6 +37,11 @@ pub struct Tls {
     connector: Arc<OnceLock<Arc<Connector>>>,
 }
 
+/// Returns the settings for certificates that are already loaded.
+pub fn tls_with(certificates: Arc<Certificates>) -> Tls {
+    Tls { connector: Arc::new(Arc::new(Connector::new(certificates, &[HTTP2])).into()), ..Tls::default() }
+}
+
 impl Tls {
     /// Trusts the system's CAs and presents no client certificate.
     pub fn new() -> Self {

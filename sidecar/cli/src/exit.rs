@@ -31,6 +31,7 @@ Exit codes:
   13 a change of settings is stored, but a replica needs a restart to use it
   14 a change of settings is stored, but a local source of a replica overrides it
   15 a command under a lock succeeded, but processes that it left running had to be stopped
+  16 `init` changed nothing, because a member already has data
   128+N  terminated by signal N";
 
 /// The running command without its arguments, such as `quorate member list`.
@@ -60,6 +61,7 @@ pub(super) enum Exit {
     NeedsRestart,
     Overridden,
     Unfinished,
+    AlreadyInitialized,
     /// Standard output was closed. Nothing is printed, and the code is that of SIGPIPE.
     BrokenPipe,
     /// Terminated by the signal with this number. Nothing is printed.
@@ -94,6 +96,7 @@ impl Exit {
             Self::NeedsRestart => 13,
             Self::Overridden => 14,
             Self::Unfinished => 15,
+            Self::AlreadyInitialized => 16,
             Self::BrokenPipe => 128 + 13,
             Self::Interrupted(signal) => 128 + signal,
         }

@@ -35,7 +35,7 @@ mod telemetry;
 mod zookeeper;
 
 use commands::{
-    access, bench, check, completions, config, dev, import, inspect, lock, member,
+    access, bench, check, completions, config, dev, import, init, inspect, lock, member,
     nodes::{create, get, ls, rm, set, stat, tree, watch},
     observer, recover, serve, session, snapshot, status, tls, upgrade,
 };
@@ -53,6 +53,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(Box<serve::Serve>),
+    Init(init::Init),
     Dev(dev::Dev),
     Status(status::Status),
     #[command(arg = namespace::option())]
@@ -225,6 +226,7 @@ impl Command {
         match self {
             Self::Serve(serve) => on(&mut serving(), format, serve.run()),
             Self::Dev(dev) => on(&mut runtime::Builder::new_multi_thread(), format, dev.run()),
+            Self::Init(init) => on_this_thread(format, init.run()),
             Self::Status(status) => on_this_thread(format, status.run()),
             Self::Check(check) => on_this_thread(format, check.run()),
             Self::Top(top) => on_this_thread(format, top.run()),

@@ -7,7 +7,9 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use quorate_sidecar::{
     Running, ServerError, Sidecar,
     internal::gateway::{Host, Plugin, StartError, Started},
+    internal::spawn_blocking,
 };
+use tracing::Span;
 
 use crate::{
     api, background,
@@ -84,7 +86,18 @@ impl Plugin for Settings {
 }
 
 async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::Router, StartError> {
-    let registrar = Registrar::start(&gateway, &settings.registrar)?;
+    // Both read their stored records, while Raft is already running on this thread.
+    let start = {
+        let gateway = gateway.clone();
+        let settings = settings.clone();
+        let span = Span::current();
+        move || {
+            let _entered = span.enter();
+            Registrar::start(&gateway, &settings.registrar)
+                .map(|registrar| (registrar, Holds::start(&gateway, &settings)))
+        }
+    };
+    let (registrar, holds) = spawn_blocking(start).await??;
     dns::start(&gateway, &settings.dns).await?;
     gateway.spawn_in_background(problem_gauge::export(gateway.host().clone()));
     let routes = api::routes(&gateway)
@@ -92,7 +105,7 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
         .merge(console::routes(&gateway))
         .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
         // Only routes that renew leases belong below, because they must not wait for a report.
-        .merge(holds::routes(Holds::start(&gateway, settings)))
+        .merge(holds::routes(holds))
         .merge(consul::routes(&gateway, &registrar))
         .merge(registrar::routes(registrar))
         .layer(from_fn_with_state(gateway.buffers().clone(), charge_bodies))

@@ -285,7 +285,7 @@ fn compare(id: u32, zxid: u64, version: &str, best: &MemberStatus, report: &mut 
     if newest.saturating_sub(zxid) > LAG_MAX {
         report(
             Severity::Warning,
-            format!("member {id} is {} changes behind", newest - zxid),
+            format!("member {id} is {} zxids behind", newest - zxid),
             "it should catch up automatically; if it does not, check its disk and network throughput",
         );
     }

@@ -90,6 +90,12 @@ impl Member {
         self.security.as_ref()
     }
 
+    /// Whether a client's certificate is that of a listed member.
+    pub(crate) fn is_member_certificate(&self, certificate: &quorate_tls::Certificate) -> bool {
+        let own = self.security.as_ref().map(|security| security.certificates().current());
+        self.ensemble.lists_member_with(certificate, own.as_ref().and_then(|own| own.certificate()))
+    }
+
     /// The time since the member started.
     pub(crate) fn uptime(&self) -> Duration {
         self.since.elapsed()
@@ -164,8 +170,6 @@ impl Member {
                 .into()
         });
         let change = self.ensemble.unfinished_change(ensemble);
-        // The flags are compared with the desired membership, which a pending change has not reached yet.
-        let list = self.ensemble.outdated_list().filter(|_| change.is_none());
         vec![
             ("upstream", Vec::from_iter(alone)),
             ("slowness", self.ensemble.slowness()),
@@ -182,7 +186,6 @@ impl Member {
             ("observer_certificate", of_observers),
             ("gateway", of_gateway),
             ("membership_change", Vec::from_iter(change)),
-            ("ensemble_list", Vec::from_iter(list)),
             ("redundancy", Vec::from_iter(self.ensemble.lost_redundancy(ensemble))),
         ]
     }

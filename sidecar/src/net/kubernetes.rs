@@ -17,6 +17,8 @@ use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::blocking::spawn_blocking;
+
 const CREDENTIALS: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -56,7 +58,7 @@ async fn send(method: &str, path: &str, body: Option<&Value>) -> Result<(StatusC
     let host = variable("KUBERNETES_SERVICE_HOST")?;
     let port: u16 = variable("KUBERNETES_SERVICE_PORT")?.parse()?;
     let authorities = Some(format!("{CREDENTIALS}/ca.crt").into());
-    let certificates = Certificates::load(Sources { authorities, ..Sources::default() })?;
+    let certificates = spawn_blocking(|| Certificates::load(Sources { authorities, ..Sources::default() })).await??;
     let token = tokio::fs::read_to_string(format!("{CREDENTIALS}/token")).await?;
 
     let socket = TcpStream::connect((host.as_str(), port)).await?;

@@ -17,8 +17,8 @@ use parking_lot::{Mutex, RwLock};
 use quorate_common::development;
 use quorate_proto::v1::{Turn, TurnRequest};
 use quorate_tree::{
-    AccessMode, Applied, Command, Identity, MemberId, Op, Outcome, Refusal, Refused, SessionId, StreamPosition, Tree,
-    Zxid,
+    AccessMode, Applied, Command, Identity, MemberId, Op, Outcome, Refusal, Refused, Reply, SessionId, StreamPosition,
+    Tree, Zxid,
 };
 use tokio::{
     sync::{Notify, Semaphore, oneshot, watch},
@@ -154,6 +154,8 @@ pub(crate) struct ApplyReport {
     pub(crate) own_gap: bool,
     /// The digests at the multiples of [`DIGEST_MARK_EVERY`] that were reached.
     pub(crate) digest_marks: Vec<(Zxid, u64)>,
+    /// The sessions that the commands have opened.
+    pub(crate) opened: Vec<SessionId>,
     /// Whether any session is ending, so that the leader must continue to delete its nodes.
     pub(crate) some_are_ending: bool,
 }
@@ -164,6 +166,7 @@ impl ApplyReport {
         self.applied += next.applied;
         self.own_gap |= next.own_gap;
         self.digest_marks.extend(next.digest_marks);
+        self.opened.extend(next.opened);
         self.some_are_ending = next.some_are_ending;
     }
 }
@@ -309,6 +312,9 @@ impl Replica {
                         report(command, &tree);
                     }
                     changed += changes.len();
+                    if let Ok(Reply::Opened { session, .. }) = outcome {
+                        report.opened.push(session);
+                    }
                     if let Some(audit) = attached.queue_common.audit.get().filter(|_| is_from_here) {
                         let ungranted = ungranted(&tree, &command.author.identities, &command.op, &outcome);
                         let rejection = completion.as_ref().and_then(|completion| completion.rejection(&outcome));

@@ -25,7 +25,7 @@ mod lock;
 pub(crate) use error::DataDirError;
 use inspect::{examine, is_empty};
 pub(super) use inspect::{is_own_lock, read_identity, read_text, refuse_all_content};
-pub(super) use lock::DirLock;
+pub(super) use lock::{DirLock, LockMode};
 
 pub(super) const LOCK: &str = "lock";
 pub(super) const IDENTITY: &str = "identity";
@@ -34,8 +34,6 @@ pub(super) const OLD_COPY: &str = "old-copy";
 pub(super) const REMOVED: &str = "removed";
 /// Holds the id of the ensemble that replaced this member's ensemble.
 pub(super) const SUPERSEDED: &str = "superseded";
-/// Present while an empty disk that has met a member with data waits to join.
-const MET_ENSEMBLE: &str = "met-ensemble";
 pub(super) const BACKUP: &str = "backup";
 pub(super) const LOG: &str = "log";
 pub(super) const SNAPSHOTS: &str = "snapshots";
@@ -155,9 +153,8 @@ impl DataDir {
         }
         write_identity(&self.path, &joined, self.sync)?;
         *identity = joined;
-        // These markers are ignored once the disk has joined, so a failure to remove them is harmless.
+        // The marker is ignored once the disk has joined, so a failure to remove it is harmless.
         _ = fs::remove_file(self.path.join(REPLACES_LOST));
-        _ = fs::remove_file(self.path.join(MET_ENSEMBLE));
         Ok(())
     }
 
@@ -171,21 +168,6 @@ impl DataDir {
             *identity = bound;
         }
         Ok(identity.ensemble_id)
-    }
-
-    /// Records that this empty disk has met a member with data. Blocks on the disk.
-    pub(crate) fn mark_met_ensemble(&self) -> Result<(), DataDirError> {
-        self.write(MET_ENSEMBLE, "")
-    }
-
-    /// Whether [`Self::mark_met_ensemble`] was called, in this run or an earlier one.
-    pub(crate) fn has_met_ensemble(&self) -> bool {
-        self.path.join(MET_ENSEMBLE).exists()
-    }
-
-    /// Whether a member has used the directory. Blocks on the disk.
-    pub(crate) fn has_identity(path: &Path) -> bool {
-        path.join(IDENTITY).exists()
     }
 
     /// The identity of a directory that has joined an ensemble, and has not left it. Blocks on the disk.

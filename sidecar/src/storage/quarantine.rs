@@ -50,7 +50,7 @@ impl Unusable {
 }
 
 /// Moves a member's state to the quarantine directory and returns that path. The next start has an empty disk, which
-/// never bootstraps an ensemble, because the quarantined data may be the only copy. Blocks on the disk.
+/// is never part of a new ensemble, because the quarantined data may be the only copy. Blocks on the disk.
 pub(crate) fn quarantine(dir: &Path, reason: &str, sync: bool) -> Result<PathBuf, DataDirError> {
     let _lock = DirLock::take(dir)?;
     let kept = dir.join(QUARANTINE);

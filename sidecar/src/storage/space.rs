@@ -2,8 +2,9 @@
 //!
 //! A full disk is fatal to a member, so the ensemble rejects writes earlier, when free space falls below a reserve. The
 //! reserve covers votes, entries in flight and the next snapshot. It is a fixed amount, because these do not grow with
-//! the disk. A snapshot may use half of it, since a snapshot allows the log to be purged. There are no notifications:
-//! callers measure when they need to decide.
+//! the disk. A snapshot may use half of it, since a snapshot allows the log to be purged.
+//!
+//! On a network volume, a measurement waits for the file server. The thread of Raft therefore reads only the last one.
 
 use std::{
     io,
@@ -14,14 +15,19 @@ use std::{
     },
 };
 
+use parking_lot::Mutex;
+
+use crate::blocking::spawn_blocking;
+
 /// Operators are warned when free space is below this multiple of the reserve.
 const SCARCE: u64 = 4;
 
-/// The disk of one data directory. Clones share the reserve setting.
+/// The disk of one data directory. Clones share the reserve setting and the last measurement.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskSpace {
     dir: PathBuf,
     reserve_bytes: Arc<AtomicU64>,
+    last: Arc<Mutex<Option<Space>>>,
 }
 
 /// One measurement of free space.
@@ -58,7 +64,7 @@ impl DiskSpace {
     pub(crate) const RESERVE_BYTES_DEFAULT: u64 = 64 << 20;
 
     pub(crate) fn new(dir: &Path, reserve_bytes: u64) -> Self {
-        Self { dir: dir.to_owned(), reserve_bytes: Arc::new(reserve_bytes.into()) }
+        Self { dir: dir.to_owned(), reserve_bytes: Arc::new(reserve_bytes.into()), last: Arc::default() }
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -77,9 +83,25 @@ impl DiskSpace {
         self.reserve_bytes.load(Ordering::Relaxed)
     }
 
-    /// Measures free space with one system call, which does not wait for the disk.
+    /// The result of the last [`Self::refresh`].
+    pub(crate) fn last(&self) -> Option<Space> {
+        *self.last.lock()
+    }
+
+    /// Measures free space on the blocking pool. Returns `None` on failure; the next write then reports any real fault.
+    pub(crate) async fn refresh(&self) -> Option<Space> {
+        let disk = self.clone();
+        let space = spawn_blocking(move || disk.measure().ok()).await.ok().flatten();
+        *self.last.lock() = space;
+        space
+    }
+
+    /// Measures free space. Fails if the file system reports no size, as ramfs does. Blocks on the disk.
     pub(crate) fn measure(&self) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(&self.dir)?;
+        if stat.f_blocks == 0 {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the file system reports no size"));
+        }
         // `f_bavail` excludes the blocks that are reserved for root.
         let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
         let reserve_bytes = self.reserve_bytes();
@@ -94,8 +116,8 @@ impl DiskSpace {
 
     /// Fails if the disk on which `dir` is or would be created is too full for a server to write.
     pub(crate) fn check_start(dir: &Path, reserve_bytes: u64) -> io::Result<()> {
-        let measure = |dir| Self::new(dir, reserve_bytes).measure().ok();
-        let Some(space) = dir.ancestors().chain([Path::new(".")]).find_map(measure).filter(|space| space.low) else {
+        let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+        let Some(space) = Self::new(existing, reserve_bytes).measure().ok().filter(|space| space.low) else {
             return Ok(());
         };
         let message = format!(

@@ -12,7 +12,9 @@ use std::{
 
 use super::{
     DataDirError, Log, NewDir, OpenError, Snapshots,
-    data_dir::{self, BACKUP, DIVERGED, DirLock, IDENTITY, LOG, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED, UNFINISHED},
+    data_dir::{
+        self, BACKUP, DIVERGED, DirLock, IDENTITY, LOG, LockMode, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED, UNFINISHED,
+    },
     durable,
     identity::Identity,
     saved_addresses::MEMBERSHIP,
@@ -36,7 +38,16 @@ pub(crate) struct StoppedDir {
 impl StoppedDir {
     /// Opens the directory for reading. Like all methods of this type, this blocks on the disk.
     pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
-        let lock = DirLock::take_existing(path)?;
+        Self::open_with(path, LockMode::Shared)
+    }
+
+    /// Opens the directory for [`Self::replace`], which excludes readers too.
+    pub(crate) fn open_to_replace(path: &Path) -> Result<Self, DataDirError> {
+        Self::open_with(path, LockMode::Exclusive)
+    }
+
+    fn open_with(path: &Path, mode: LockMode) -> Result<Self, DataDirError> {
+        let lock = DirLock::take_existing(path, mode)?;
         let dir = || path.to_owned();
         if let Some(command) = data_dir::read_text(&path.join(UNFINISHED))? {
             return Err(DataDirError::Unfinished { dir: dir(), command });

@@ -161,6 +161,12 @@ pub enum Op {
     /// [`OBSERVER_LANES_MAX`](crate::OBSERVER_LANES_MAX) streams, the oldest is closed. Fails with `BadArguments` below
     /// feature level 4.
     EnrolObserver,
+    /// Advances the zxid to [`Zxid::at`] a time, unless it is already higher. Fails with `BadArguments` below feature
+    /// level 10.
+    AdvanceZxid {
+        /// The time, in milliseconds since the Unix epoch.
+        clock_ms: i64,
+    },
     /// Applies a set, a delete or a multi. An operation whose node does not have the required mzxid fails with
     /// `BadVersion`. Fails with `BadArguments` below feature level 9.
     #[doc(hidden)]
@@ -196,6 +202,7 @@ macro_rules! not_a_write {
             | $crate::Op::SetAccess { .. }
             | $crate::Op::ChangeMembers { .. }
             | $crate::Op::EnrolObserver
+            | $crate::Op::AdvanceZxid { .. }
     };
 }
 

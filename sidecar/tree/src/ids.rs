@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The sequence number of an applied command, starting at 1. Zxid 0 is the initial state.
+/// The number of an applied command, which is greater than that of all earlier ones. Zxid 0 is the initial state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Zxid(pub u64);
 
@@ -29,6 +29,17 @@ impl MemberId {
 }
 
 impl Zxid {
+    /// The zxids that are reserved for each second of the clock. No ensemble uses them this fast.
+    pub const PER_SECOND: u64 = 1 << 20;
+
+    /// Returns the zxid for a time in milliseconds since the Unix epoch. It exceeds every zxid that an ensemble with a
+    /// correct clock has used before that time.
+    #[must_use]
+    pub fn at(clock_ms: i64) -> Self {
+        // Saturating keeps the zxid of any clock within the 56 bits of a session id.
+        Self(clock_ms.max(0).cast_unsigned().saturating_mul(Self::PER_SECOND) / 1000)
+    }
+
     /// Returns the following zxid.
     #[must_use]
     pub fn next(self) -> Self {

@@ -5,7 +5,7 @@
 
 /// The highest feature level that this version supports. An operator raises the ensemble's level
 /// ([`Op::RaiseLevel`](crate::Op::RaiseLevel)) once no member will run the previous release again.
-pub const LEVEL_MAX: u32 = CONDITIONAL_LEVEL;
+pub const LEVEL_MAX: u32 = CLOCK_LEVEL;
 
 /// The lowest feature level at which this version serves clients, which is the highest of the previous release. Every
 /// peer must support it, so a leader raises a lower level without asking them.
@@ -40,3 +40,6 @@ pub(crate) const WRAP_LEVEL: u32 = 8;
 
 /// A set, a delete and a check can require the mzxid of their node.
 pub const CONDITIONAL_LEVEL: u32 = 9;
+
+/// Zxids can follow the clock ([`Op::AdvanceZxid`](crate::Op::AdvanceZxid)).
+pub const CLOCK_LEVEL: u32 = 10;

@@ -1,7 +1,7 @@
 //! The [`Tree`] type, and the dispatch of commands.
 //!
 //! Each command is evaluated once, in log order, and a rejection is an outcome like any other. Every command consumes
-//! one zxid, which is a plain counter.
+//! one zxid, and only [`Op::AdvanceZxid`] skips any.
 //!
 //! SDK clients number the writes of a session across connections. The tree applies the next number, answers an earlier
 //! one from its stored outcomes, and rejects a later one. Write numbers make retries safe between a client and the
@@ -16,7 +16,7 @@ use std::fmt;
 use crate::{
     Access, Author, Change, Command, DesiredMembership, Limits, Op, Outcome, Refusal, Reply, SessionEnd, SessionId,
     Zxid,
-    levels::{ACCESS_LEVEL, MEMBERSHIP_LEVEL, OBSERVER_LEVEL},
+    levels::{ACCESS_LEVEL, CLOCK_LEVEL, MEMBERSHIP_LEVEL, OBSERVER_LEVEL},
     not_a_write,
     reaping::Reaping,
     state::{
@@ -201,6 +201,17 @@ impl Tree {
                 self.members.enrol(self.zxid.0, &mut self.digest);
                 Ok(Reply::Done)
             }
+            Op::AdvanceZxid { clock_ms } => {
+                if self.level() < CLOCK_LEVEL {
+                    return Err(Refusal::BadArguments.into());
+                }
+                let skipped = self.zxid..Zxid::at(*clock_ms);
+                if !skipped.is_empty() {
+                    self.zxid = skipped.end;
+                    self.members.skip(skipped, &mut self.digest);
+                }
+                Ok(Reply::Done)
+            }
             Op::SetAccess { rules, replaces } => {
                 if self.level() < ACCESS_LEVEL {
                     return Err(Refusal::BadArguments.into());
@@ -320,6 +331,13 @@ impl Tree {
     #[must_use]
     pub fn zxid(&self) -> Zxid {
         self.zxid
+    }
+
+    /// Whether a recent [`Op::AdvanceZxid`] has skipped `zxid`. A client that has seen it knows changes that this tree
+    /// lacks, for example because the members' disks were returned to an earlier state.
+    #[must_use]
+    pub fn has_skipped(&self, zxid: Zxid) -> bool {
+        self.members.skipped().any(|skipped| skipped.contains(&zxid))
     }
 
     /// Returns the limits that the tree enforces.

@@ -37,6 +37,10 @@ impl Member {
     pub(crate) async fn stop(self) {}
 }
 
+pub(crate) async fn initialize_if_requested(_: &LocalSettings) -> Result<bool> {
+    Ok(false)
+}
+
 pub(crate) fn restart_process(_: &std::path::Path) -> std::io::Error {
     std::io::ErrorKind::Unsupported.into()
 }

@@ -5,6 +5,7 @@
 //! without its member would look healthy while the ensemble has lost a vote.
 
 mod health;
+mod init;
 mod plan;
 mod retry;
 mod sharing;
@@ -23,7 +24,7 @@ use tokio::{runtime, time::timeout};
 use tokio_util::sync::DropGuard;
 
 use self::plan::Plan;
-pub(crate) use self::{health::Health, retry::restart_process};
+pub(crate) use self::{health::Health, init::initialize_if_requested, retry::restart_process};
 use crate::{
     Error, Result,
     settings::{LocalSettings, client::Endpoints},

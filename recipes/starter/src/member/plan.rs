@@ -21,6 +21,8 @@ use crate::{
     settings::{Dev, LocalSettings, client::Endpoints},
 };
 
+/// The only argument with which the service creates the ensemble instead of starting.
+pub(super) const INIT_ARGUMENT: &str = "quorate-init";
 const CLIENT_PORT: u16 = 7101;
 /// By default, the member may use this fraction of the process's memory.
 const MEMORY_DIVISOR: u64 = 4;
@@ -155,8 +157,9 @@ impl Keys<'_> {
             _ if selected.is_none() => unlisted(id),
             None => {
                 format!(
-                    "start all listed replicas, or if the list has grown, run `quorate member add {id}={listed}`; \
-                     after the loss of several disks, run `quorate check`"
+                    "for a first installation, start all listed replicas and run this program once with the argument \
+                     `{INIT_ARGUMENT}`; if the list has grown, run `quorate member add {id}={listed}`; after the loss of \
+                     several disks, run `quorate check`"
                 )
             }
             Some(Some(old)) if *old != listed => format!("run `quorate member move {id} {listed}`"),
@@ -170,7 +173,7 @@ impl Keys<'_> {
             _ if listed.host().contains(':') => "::",
             _ => "0.0.0.0",
         };
-        // A bootstrap then needs all members, so that two that have lost their disks cannot start a new ensemble.
+        // A member replaces an unusable disk only if it has these addresses.
         let join = voters.iter().map(|(_, peer)| peer.clone()).collect();
         let mut settings = Settings::new(id, data_dir, voters);
         settings.ensemble.join = join;

@@ -9,7 +9,7 @@ use std::{fs, io::ErrorKind, net::TcpListener, time::Duration};
 use quorate::Admin;
 use quorate_common::development::is_marked;
 use quorate_recipes::CancellationToken;
-use quorate_sidecar::{Running, Settings, Sidecar, internal::backup};
+use quorate_sidecar::{Running, Settings, Sidecar};
 use tokio::time::{Instant, sleep};
 
 use crate::{Result, error::context};
@@ -74,8 +74,9 @@ pub(super) async fn start(settings: &Settings, shared: &CancellationToken) -> Re
 }
 
 async fn start_here(settings: &Settings) -> Result<Running> {
-    backup::create(settings).await?;
-    Ok(Sidecar::start(settings.clone()).await?)
+    let running = Sidecar::start(settings.clone()).await?;
+    running.initialize().await?;
+    Ok(running)
 }
 
 async fn is_for_development(admin: &Admin) -> Result<bool> {

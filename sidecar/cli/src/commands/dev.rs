@@ -16,7 +16,7 @@ use futures_util::future;
 use quorate_reports::shell_word;
 use quorate_sidecar::{
     Address, BindError, Feed, Running, ServerError, Settings, Tls,
-    internal::{AvailableMemory, MemoryLimit, backup, limits},
+    internal::{AvailableMemory, MemoryLimit, limits},
     raise_open_files,
 };
 use quorate_tree::MemberId;
@@ -132,9 +132,6 @@ impl Dev {
             configs[0].listeners.client_socket = Some(dir.path().join(SOCKET_NAME));
             configs[0].listeners.client_socket_mode = 0o600;
         }
-        if !configs.iter().any(|config| config.storage.data_dir.exists()) {
-            backup::create(&configs[0]).await.map_err(|error| Failure::new(Exit::Refused, error))?;
-        }
 
         let kept = if self.data_dir.is_some() { "data is kept" } else { "data is temporary" };
         output::message(format_args!(
@@ -153,6 +150,8 @@ impl Dev {
                 }
             }
         }
+        // This changes nothing if the data was kept.
+        stop.or(async { members[0].1.initialize().await.map_err(|error| not_started(&error)) }).await?;
         output::line(table(&configs, self.scheme()))?;
         select! {
             biased;

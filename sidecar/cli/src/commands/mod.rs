@@ -9,6 +9,7 @@ pub(crate) mod config;
 mod demo;
 pub(crate) mod dev;
 pub(crate) mod import;
+pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod lock;
 mod lock_key;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_sidecar::{
     Voters,
-    internal::backup::{self, ClockPolicy, FirstMember, Survivor},
+    internal::backup::{self, ClockPolicy, FirstMember, Purpose, Survivor},
 };
 use quorate_tree::MemberId;
 use serde::Serialize;
@@ -48,7 +48,7 @@ pub(crate) struct Recover {
     #[arg(long, value_name = "ID=HOST:PORT,...", requires = "accept_loss")]
     ensemble: Option<Voters>,
 
-    /// Continue although the last write or the previous restore is ahead of this machine's clock. Check that clock
+    /// Continue although the last write or the fencing tokens are ahead of this machine's clock. Check that clock
     /// first: if it is behind, fencing tokens can go back
     #[arg(long, requires = "accept_loss")]
     trust_clock: bool,
@@ -83,7 +83,7 @@ impl Recover {
         let clock = if self.trust_clock { ClockPolicy::Trust } else { ClockPolicy::Check };
         let recovering = async { Ok(backup::recover(&self.data_dir, &first, clock).await?) };
         let (begun, replaced) = stop.or(print_warnings(recovering)).await?;
-        Begin { id, list: &list, begun: &begun, replaced: Some(&replaced) }.show(self.output)
+        Begin { id, list: &list, begun: &begun, replaced: Some(&replaced), purpose: Purpose::Replace }.show(self.output)
     }
 }
 

@@ -28,6 +28,8 @@ const DISKS_REPLACED_MAX: u32 = 3;
 /// Settings are read from these sources, highest precedence first: flags, environment variables (QUORATE_...), the
 /// --config file, the --zoo-cfg file, defaults.
 ///
+/// A member with an empty data directory waits until the ensemble admits it, or until `quorate init` creates one.
+///
 /// Prints the address of each listener, one per line, and then `ready`, all on standard error. SIGTERM or Ctrl-C starts
 /// a graceful shutdown, which takes up to --leave-within-ms while clients with no other endpoint still own ephemeral
 /// nodes. A second signal exits immediately.
@@ -246,7 +248,7 @@ async fn quarantine(settings: &Settings, reason: &str) -> bool {
 /// Prints the listener addresses, then `ready` when the member is ready.
 async fn announce(running: &Running, out: StartupOutput, settings: &Settings, has_served: &mut bool) {
     print_off_runtime(out, listener_lines(running, settings)).await;
-    systemd::notify(&[NotifyState::Status("waiting for a quorum, or catching up")]).await;
+    systemd::notify(&[NotifyState::Status("waiting for a quorum or for `quorate init`, or catching up")]).await;
     running.ready().await;
     *has_served = true;
     systemd::notify(&[NotifyState::Ready, NotifyState::Status("")]).await;

@@ -31,7 +31,7 @@ pub(crate) struct Layer {
     #[arg(long, env = "QUORATE_DATA_DIR", value_parser = path(), value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 
-    /// IDs and peer addresses of the initial members, used to bootstrap the ensemble; must be the same on each
+    /// IDs and peer addresses of the initial members, from which `quorate init` creates the ensemble; must be the same on each
     #[arg(long, env = "QUORATE_ENSEMBLE", value_parser = typed::<Voters>(), value_name = "1=HOST:PORT,2=...")]
     pub(crate) ensemble: Option<Voters>,
 

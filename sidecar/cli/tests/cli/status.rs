@@ -109,11 +109,11 @@ async fn problems_of_a_member_are_found_in_the_report_of_its_peer() {
     ahead.members[1].zxid = Some(300_000);
 
     let found = format!("{:?}", problems(&[(ensemble.endpoint(1), Ok(status))], &[peer]));
-    for problem in ["is 50000 changes behind", "is not serving clients", "runs version 0.0.1", "has only 1 MiB"] {
+    for problem in ["is 50000 zxids behind", "is not serving clients", "runs version 0.0.1", "has only 1 MiB"] {
         assert!(found.contains(&format!("member 3 {problem}")), "{problem}: {found}");
     }
     let found = format!("{:?}", problems(&[(ensemble.endpoint(1), Ok(ahead))], &[]));
-    assert!(found.contains("member 1 is 200000 changes behind"), "{found}");
+    assert!(found.contains("member 1 is 200000 zxids behind"), "{found}");
 }
 
 #[test]

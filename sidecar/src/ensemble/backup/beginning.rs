@@ -9,7 +9,7 @@ use std::{
 };
 
 use openraft::{BasicNode, StoredMembership, storage::RaftLogStorage};
-use quorate_tree::{Author, Beginning, Command, LEVEL_MAX, Limits, Op, StreamPosition, Tree, Zxid};
+use quorate_tree::{Beginning, Limits, Tree, Zxid};
 
 use super::{BackupError, Begun, ClockPolicy, FirstMember};
 use crate::{
@@ -33,26 +33,27 @@ use crate::{
     storage::{EntryId, Identity, NewDir},
 };
 
-/// The zxids reserved per second of wall-clock time when a first zxid is chosen. No ensemble uses them this fast.
-const ZXIDS_PER_SECOND: u64 = 1 << 20;
-
 /// The shortest wait for the leases of the previous ensemble.
 const LEASE_WAIT_MS_MIN: u32 = 1000;
 
 /// The age of a backup's last write beyond which its registrations are dropped. Their addresses may have been reassigned.
 const REGISTRATIONS_AGE_MS_MAX: i64 = 60 * 60 * 1000;
 
-/// Whether the new ensemble retains copies of the service registrations in its state.
+/// How a new ensemble relates to the one whose state it starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Registrations {
-    Retain,
-    Drop,
+pub(super) enum Origin {
+    /// It supersedes that ensemble, and retains copies of its service registrations.
+    Recent,
+    /// It supersedes that ensemble, whose registrations are outdated.
+    Old,
+    /// It is unrelated.
+    Separate,
 }
 
-impl Registrations {
+impl Origin {
     pub(super) fn of_backup(tree: &Tree) -> Self {
         let age_ms = Clock::wall_ms() - tree.last_written_ms();
-        if age_ms.abs() <= REGISTRATIONS_AGE_MS_MAX { Self::Retain } else { Self::Drop }
+        if age_ms.abs() <= REGISTRATIONS_AGE_MS_MAX { Self::Recent } else { Self::Old }
     }
 }
 
@@ -60,25 +61,21 @@ impl Registrations {
 const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 
 /// The zxid of 1 January 2025, since when the gap in [`first_zxid`] grows.
-const EARLIEST: Zxid = Zxid(1_735_689_600 * ZXIDS_PER_SECOND);
-
-fn zxid_at(now_ms: i64) -> Zxid {
-    Zxid(now_ms.cast_unsigned() * ZXIDS_PER_SECOND / 1000)
-}
+const EARLIEST: Zxid = Zxid(1_735_689_600 * Zxid::PER_SECOND);
 
 /// Data that is ahead of the clock. Either this clock is wrong or an earlier one was, and only the operator knows which.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ClockBehind {
     #[error("this machine's clock is {seconds} s behind the last write")]
     LastWrite { seconds: u64 },
-    #[error("this machine's clock is {seconds} s behind the fencing tokens of the previous restore or recovery")]
-    PreviousRestore { seconds: u64 },
+    #[error("this machine's clock is {seconds} s behind the fencing tokens in the data")]
+    Tokens { seconds: u64 },
 }
 
-/// Fails if the previous restore or the last write is ahead of the clock.
+/// Fails if the zxid or the last write is ahead of the clock.
 pub(super) fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), ClockBehind> {
-    if let Some(zxids) = tree.zxid().0.checked_sub(zxid_at(now_ms).0) {
-        return Err(ClockBehind::PreviousRestore { seconds: zxids.div_ceil(ZXIDS_PER_SECOND) });
+    if let Some(zxids) = tree.zxid().0.checked_sub(Zxid::at(now_ms).0) {
+        return Err(ClockBehind::Tokens { seconds: zxids.div_ceil(Zxid::PER_SECOND) });
     }
     let ahead_ms = tree.last_written_ms() - now_ms;
     // A restore supersedes the writes before it, whose order it erases.
@@ -90,17 +87,17 @@ pub(super) fn check_clock(tree: &Tree, now_ms: i64) -> Result<(), ClockBehind> {
 
 /// Derives a first zxid from the clock, above any that an earlier ensemble has reached, even one from the same backup.
 fn first_zxid(stored: Zxid, now_ms: i64) -> Zxid {
-    let now = zxid_at(now_ms);
+    let now = Zxid::at(now_ms);
     if now > stored {
         return now;
     }
-    // The clock of an earlier restore was ahead. The gap covers a trillion writes after the backup, and
+    // The clock of an earlier restore or cold start was ahead. The gap covers a trillion writes after the backup, and
     // grows by 32,768 per second for a repeated restore. The clock makes up for it within months.
     Zxid(stored.0 + (1 << 40) + now.0.saturating_sub(EARLIEST.0) / 32)
 }
 
 /// The id of the snapshot's last included entry. The term comes from the clock, because Raft matches logs by term and
-/// index: a member that is bootstrapping another ensemble has no ensemble id yet, and its log must not match this one.
+/// index: an interrupted `quorate init` can leave a log without an ensemble id, which must not match this one.
 fn last_entry(now_ms: i64) -> EntryId {
     EntryId { term: seconds(now_ms), index: 1 }
 }
@@ -126,7 +123,7 @@ pub(super) async fn begin(
     dir: NewDir,
     mut tree: Tree,
     first: &FirstMember,
-    registrations: Registrations,
+    origin: Origin,
     clock: ClockPolicy,
 ) -> Result<Begun, BackupError> {
     let longest_timeout_ms = tree.sessions().map(|session| session.timeout_ms).max().unwrap_or_default();
@@ -141,33 +138,17 @@ pub(super) async fn begin(
         tracing::warn!("{behind}; take a new backup after the start, and discard the older ones");
     }
     let copies = tree.copy_ephemerals(registration::retain_at);
-    tree.begin(&beginning(&dir, &tree, first, now_ms));
+    let family = if origin == Origin::Separate { Lineage::default() } else { Lineage::of(&tree) };
+    let zxid = first_zxid(tree.zxid(), now_ms);
+    tree.begin(&Beginning { zxid, ensemble_id: family.successor_id(), member: first.member, disk_id: dir.disk_id() });
     if !is_injected("forget-old-leases") {
         // The leader extends this to its maximum session timeout, because the state may lack sessions opened later.
         tree.open_lease_wait(longest_timeout_ms.max(LEASE_WAIT_MS_MIN), rand::random());
     }
-    if registrations == Registrations::Retain && !is_injected("recover-without-instances") {
+    if origin == Origin::Recent && !is_injected("recover-without-instances") {
         tree.retain(&copies, now_ms);
     }
     write(dir, tree, first, now_ms).await
-}
-
-/// Creates a new ensemble with an empty tree, at the highest feature level.
-///
-/// # Cancel safety
-/// Leaves an empty directory.
-pub(super) async fn begin_empty(dir: NewDir, first: &FirstMember) -> Result<Begun, BackupError> {
-    let now_ms = Clock::wall_ms();
-    let mut tree = Tree::new(Limits::DEFAULT);
-    let lane = StreamPosition { member: first.member, incarnation: 1, seq: 1 };
-    tree.apply(&Command { lane, stamp_ms: now_ms, author: Author::default(), op: Op::RaiseLevel { level: LEVEL_MAX } });
-    tree.begin(&beginning(&dir, &tree, first, now_ms));
-    write(dir, tree, first, now_ms).await
-}
-
-fn beginning(dir: &NewDir, tree: &Tree, first: &FirstMember, now_ms: i64) -> Beginning {
-    let ensemble_id = Lineage::of(tree).successor_id();
-    Beginning { zxid: first_zxid(tree.zxid(), now_ms), ensemble_id, member: first.member, disk_id: dir.disk_id() }
 }
 
 /// Writes the snapshot, the log and the identity file.
@@ -207,7 +188,7 @@ async fn write(dir: NewDir, mut tree: Tree, first: &FirstMember, now_ms: i64) ->
 
 #[cfg(test)]
 mod tests {
-    use quorate_tree::{Acl, Applied, Create, CreateMode, MemberId, Reply};
+    use quorate_tree::{Acl, Applied, Author, Command, Create, CreateMode, MemberId, Op, Reply, StreamPosition};
 
     use super::*;
 
@@ -217,14 +198,14 @@ mod tests {
     #[test]
     fn tokens_rise_whichever_clock_was_wrong() {
         let bootstrapped = Zxid(1_000_000_000);
-        let restored_ahead = zxid_at(NOW_MS + 400 * DAY_MS);
+        let restored_ahead = Zxid::at(NOW_MS + 400 * DAY_MS);
         for stored in [bootstrapped, restored_ahead] {
             for now_ms in [NOW_MS - 400 * DAY_MS, NOW_MS - 2 * DAY_MS, NOW_MS] {
                 let first = first_zxid(stored, now_ms);
                 let a_second_later = first_zxid(stored, now_ms + 1_000);
 
                 assert!(
-                    first.0 > stored.0 + 1_000_000_000_000 && first < zxid_at(NOW_MS + 450 * DAY_MS),
+                    first.0 > stored.0 + 1_000_000_000_000 && first < Zxid::at(NOW_MS + 450 * DAY_MS),
                     "{stored} {now_ms}"
                 );
                 assert!(a_second_later.0 > first.0 + 30_000);
@@ -240,7 +221,7 @@ mod tests {
     }
 
     fn restore(tree: &mut Tree, at_ms: i64) {
-        tree.begin(&Beginning { zxid: zxid_at(at_ms), ensemble_id: 1, member: MemberId(1), disk_id: 1 });
+        tree.begin(&Beginning { zxid: Zxid::at(at_ms), ensemble_id: 1, member: MemberId(1), disk_id: 1 });
     }
 
     /// Creates a node in a new incarnation of the member.
@@ -273,7 +254,7 @@ mod tests {
             [(future, past), (future, soon), (future, future), (future, future - 1_000), (soon, soon)]
         {
             let refused = check(restored, written);
-            assert!(matches!(refused, Err(ClockBehind::PreviousRestore { .. })), "{restored} {written}: {refused:?}");
+            assert!(matches!(refused, Err(ClockBehind::Tokens { .. })), "{restored} {written}: {refused:?}");
         }
     }
 
@@ -294,7 +275,7 @@ mod tests {
         let future = Clock::wall_ms() + DAY_MS;
         let attempt = |clock| {
             let dir = NewDir::begin(dir.path(), "a test").unwrap();
-            begin(dir, data(future, future), &first, Registrations::Drop, clock)
+            begin(dir, data(future, future), &first, Origin::Old, clock)
         };
 
         let refused = attempt(ClockPolicy::Check).await.unwrap_err();
@@ -313,6 +294,6 @@ mod tests {
 
     #[test]
     fn correct_clock_alone_determines_the_first_zxid() {
-        assert_eq!(first_zxid(zxid_at(NOW_MS - 1_000), NOW_MS), Zxid(1_800_000_000 << 20));
+        assert_eq!(first_zxid(Zxid::at(NOW_MS - 1_000), NOW_MS), Zxid(1_800_000_000 << 20));
     }
 }

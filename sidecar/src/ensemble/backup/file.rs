@@ -12,6 +12,7 @@ use crate::{
     blocking::spawn_blocking,
     ensemble::{
         error::{EnsembleError, SnapshotStoreError},
+        identity::{known::addresses_of, list::Addresses},
         store::snapshots::SnapshotPoint,
     },
     storage::SnapshotReader,
@@ -47,13 +48,13 @@ pub(super) fn check(source: Source) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Loads the backup into a tree. Reads run on blocking threads, so that a stalled pipe cannot delay cancellation.
-pub(super) async fn load(source: Source) -> Result<Tree, BackupError> {
+/// Loads the backup into a tree, and returns the members of its Raft configuration too. Reads run on blocking threads, so that a stalled pipe cannot delay cancellation.
+pub(super) async fn load(source: Source) -> Result<(Tree, Addresses), BackupError> {
     load_from(spawn_blocking(|| source.open()).await.map_err(EnsembleError::from)??).await
 }
 
 /// Like [`load`], for a snapshot that is already open.
-pub(super) async fn load_from(mut reader: SnapshotReader) -> Result<Tree, BackupError> {
+pub(super) async fn load_from(mut reader: SnapshotReader) -> Result<(Tree, Addresses), BackupError> {
     let point = SnapshotPoint::read(&reader)?;
     let mut loader = TreeLoader::new(Limits::DEFAULT);
     loop {
@@ -64,5 +65,5 @@ pub(super) async fn load_from(mut reader: SnapshotReader) -> Result<Tree, Backup
     }
     let tree = loader.finish().map_err(|error| SnapshotStoreError::content(&reader, error))?;
     point.check(&tree, &reader)?;
-    Ok(tree)
+    Ok((tree, addresses_of(point.membership.membership())))
 }

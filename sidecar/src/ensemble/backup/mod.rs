@@ -5,6 +5,7 @@
 
 mod beginning;
 mod file;
+mod old_members;
 mod survivor;
 
 use std::{
@@ -15,14 +16,14 @@ use std::{
 pub use file::Source;
 use quorate_tree::{MemberId, Tree};
 
+use self::beginning::Origin;
 use super::{
     error::{EnsembleError, SnapshotStoreError},
     identity::list,
 };
 use crate::{
     clock::Clock,
-    config::Settings,
-    storage::{DataDir, DataDirError, NewDir, StoppedDir},
+    storage::{DataDirError, NewDir, StoppedDir},
     telemetry::error_chain,
 };
 
@@ -93,6 +94,15 @@ pub enum ClockPolicy {
     Trust,
 }
 
+/// What a restore is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The new ensemble supersedes that of the backup, whose members must be stopped.
+    Replace,
+    /// The new ensemble is unrelated to that of the backup, which may keep running.
+    Separate,
+}
+
 /// Why a backup operation failed. The messages are meant for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -142,7 +152,7 @@ pub fn check(source: impl Into<Source>) -> Result<(), BackupError> {
 /// # Cancel safety
 /// Changes nothing.
 pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> {
-    let tree = file::load(source.into()).await?;
+    let (tree, _) = file::load(source.into()).await?;
     if let Err(behind) = beginning::check_clock(&tree, Clock::wall_ms()) {
         tracing::warn!("{behind}; to restore this backup, correct the clock, or pass --trust-clock if it is right");
     }
@@ -150,6 +160,7 @@ pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> 
 }
 
 /// Creates the data directory of a new ensemble's first member from a backup. The directory must be empty.
+/// A replacement fails if a quorum of the old ensemble may still be available.
 ///
 /// # Cancel safety
 /// Leaves an empty directory.
@@ -157,31 +168,22 @@ pub async fn restore(
     source: impl Into<Source>,
     data_dir: &Path,
     first: &FirstMember,
+    purpose: Purpose,
     clock: ClockPolicy,
 ) -> Result<Begun, BackupError> {
     const COMMAND: &str = "quorate snapshot restore";
     first.check()?;
     // Check the directory first, because reading the file may take a long time.
     let dir = NewDir::begin(data_dir, COMMAND)?;
-    let tree = file::load(source.into()).await?;
-    let registrations = beginning::Registrations::of_backup(&tree);
-    beginning::begin(dir, tree, first, registrations, clock).await
-}
-
-/// Creates the data directory of an empty ensemble's first member, unless the directory has an identity. Unlike in a
-/// bootstrap, the zxids start above those of all earlier ensembles, so fencing tokens do not go back.
-///
-/// # Cancel safety
-/// Leaves an empty directory.
-pub async fn create(settings: &Settings) -> Result<(), BackupError> {
-    let data_dir = &settings.storage.data_dir;
-    if DataDir::has_identity(data_dir) {
-        return Ok(());
-    }
-    let peers = settings.ensemble.voters.iter().map(|(id, address)| (id, address.to_string())).collect();
-    let first = FirstMember { member: settings.id, peers };
-    first.check()?;
-    beginning::begin_empty(NewDir::begin(data_dir, "quorate dev")?, &first).await.map(drop)
+    let (tree, members) = file::load(source.into()).await?;
+    let origin = match purpose {
+        Purpose::Replace => {
+            old_members::check_restore(&members).await?;
+            Origin::of_backup(&tree)
+        }
+        Purpose::Separate => Origin::Separate,
+    };
+    beginning::begin(dir, tree, first, origin, clock).await
 }
 
 /// Summarizes the data directory of a stopped member.
@@ -216,11 +218,10 @@ pub async fn recover(
     const COMMAND: &str = "quorate recover";
     first.check()?;
     StoppedDir::roll_back(data_dir, COMMAND)?;
-    let dir = StoppedDir::open(data_dir)?;
+    let dir = StoppedDir::open_to_replace(data_dir)?;
     let state = survivor::load(&dir).await?;
-    survivor::refuse_majority(&dir, &state.members).await?;
-    let begun =
-        beginning::begin(dir.begin_new(COMMAND)?, state.tree, first, beginning::Registrations::Retain, clock).await?;
+    old_members::check_recovery(dir.identity().member_id, &state.members).await?;
+    let begun = beginning::begin(dir.begin_new(COMMAND)?, state.tree, first, Origin::Recent, clock).await?;
     Ok((begun, dir.replace(COMMAND)?))
 }
 

@@ -2,11 +2,8 @@
 //!
 //! Entries that are not known to be committed are applied too, because clients may have seen them acknowledged.
 
-use std::{future::ready, time::Duration};
-
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::StreamExt as _;
 use openraft::{EntryPayload, RaftLogReader as _};
-use quorate_common::connect;
 use quorate_tree::{Limits, Tree};
 use tracing::warn;
 
@@ -23,13 +20,10 @@ use crate::{
             known::addresses_of,
             list::{self, Addresses},
         },
-        store::{log::LogStore, snapshots::SnapshotPoint},
+        store::log::LogStore,
     },
     storage::{EntryId, Log, StoppedDir},
 };
-
-/// The timeout for connecting to each of the other members.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state after the last log entry.
 pub(super) struct LastState {
@@ -107,8 +101,8 @@ async fn newest_snapshot(dir: &StoppedDir, purged: Option<EntryId>) -> Result<Op
     for id in ids.into_iter().take_while(|id| purged.is_none_or(|purged| purged.index <= id.index)) {
         let load = async {
             let reader = snapshots.read(id).map_err(SnapshotStoreError::from)?;
-            let members = addresses_of(SnapshotPoint::read(&reader)?.membership.membership());
-            Ok(Loaded { tree: file::load_from(reader).await?, id, members })
+            let (tree, members) = file::load_from(reader).await?;
+            Ok(Loaded { tree, id, members })
         };
         match load.await {
             Ok(loaded) => return Ok(Some(loaded)),
@@ -120,25 +114,4 @@ async fn newest_snapshot(dir: &StoppedDir, purged: Option<EntryId>) -> Result<Op
         None => Ok(None),
         Some(purged) => Err(EnsembleError::SnapshotLost { dir: snapshots.dir().into(), purged: purged.index }.into()),
     }
-}
-
-/// Fails if this member and the reachable ones could form a quorum, because a normal start then loses no data.
-pub(super) async fn refuse_majority(dir: &StoppedDir, members: &Addresses) -> Result<(), BackupError> {
-    let identity = dir.identity();
-    let others = members.iter().filter(|(member, _)| **member != identity.member_id);
-    let asked = others.map(|(member, address)| async move {
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect(address, ready)).await;
-        matches!(connected, Ok(Ok(_))).then(|| format!("{member} ({address})"))
-    });
-    let answering: Vec<String> = asked.collect::<FuturesUnordered<_>>().filter_map(ready).collect().await;
-    // This server counts toward the quorum too, unless it is an observer.
-    let count = answering.len() + usize::from(identity.member_id != quorate_tree::MemberId::OBSERVER);
-    if answering.is_empty() || count <= members.len() / 2 {
-        return Ok(());
-    }
-    Err(BackupError::Refused(format!(
-        "recovery is not needed: this member forms a quorum with running member {}, so start it normally to keep all \
-         data; if the running members have lost their data, stop them first",
-        answering.join(", ")
-    )))
 }

@@ -251,6 +251,7 @@ impl ProposalReader {
         let is_observer = position.member == MemberId::OBSERVER;
         match op {
             Op::RaiseLevel { .. } if is_observer => Err(CommandError::MembersOwn("raise the feature level")),
+            Op::AdvanceZxid { .. } if is_observer => Err(CommandError::MembersOwn("advance the zxid")),
             Op::ChangeMembers { .. } if is_observer => Err(CommandError::MembersOwn("change the membership")),
             Op::RegisterMember { .. } => Err(CommandError::LeadersOwn("register a data directory")),
             Op::PublishConfig { .. } => Err(CommandError::LeadersOwn("update /zookeeper/config")),
@@ -337,6 +338,7 @@ fn op_to_proto(op: Op) -> peer::Command {
             Proto::SetAccess(peer::SetAccess { rules: rules.encode_to_vec().into(), replaces: replaces.0 })
         }
         Op::EnrolObserver => Proto::EnrolObserver(peer::EnrolObserver {}),
+        Op::AdvanceZxid { clock_ms } => Proto::AdvanceZxid(peer::AdvanceZxid { clock_ms }),
         Op::ChangeMembers { members, replaces } => {
             let entry = |(member, address): (MemberId, String)| peer::Seat { member: member.0.into(), address };
             let members = members.into_iter().map(entry).collect();
@@ -390,6 +392,7 @@ fn op_from_proto(op: Option<peer::command::Op>) -> Result<Op, CommandError> {
             Op::SetAccess { rules: rules.into(), replaces: Zxid(set.replaces) }
         }
         Proto::EnrolObserver(peer::EnrolObserver {}) => Op::EnrolObserver,
+        Proto::AdvanceZxid(peer::AdvanceZxid { clock_ms }) => Op::AdvanceZxid { clock_ms },
         Proto::ChangeMembers(change) => {
             let entries = change.members.into_iter().map(|entry| Ok((member_id(entry.member)?, entry.address)));
             Op::ChangeMembers { members: entries.collect::<Result<_, _>>()?, replaces: Zxid(change.replaces) }
@@ -608,6 +611,7 @@ mod tests {
             },
             Op::ChangeMembers { members: [(MemberId(4), "d:7201".into())].into(), replaces: Zxid(6) },
             Op::EnrolObserver,
+            Op::AdvanceZxid { clock_ms: 1_800_000_000_000 },
         ]);
         ops
     }

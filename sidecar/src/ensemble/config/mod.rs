@@ -19,7 +19,7 @@ pub(crate) const ELECTION_TIMEOUT_MS_MIN: u64 = 50;
 pub(crate) struct EnsembleConfig {
     /// This member's id.
     pub(crate) member: MemberId,
-    /// The initial members and their peer addresses. After bootstrap, these are only seed addresses.
+    /// The initial members and their peer addresses. Once this member has joined, these are only seed addresses.
     pub(crate) peers: BTreeMap<MemberId, String>,
     /// Seed addresses of an existing ensemble, from which this server learns the member list.
     pub(crate) join: Vec<String>,

@@ -61,8 +61,8 @@ impl PeerService {
         Ok(())
     }
 
-    /// Rejects a leader or candidate that has no ensemble id yet, unless its disk is registered here. It is
-    /// bootstrapping a new ensemble and would overwrite this member's log.
+    /// Rejects a leader or candidate that has no ensemble id yet, unless its disk is registered here. A member of
+    /// version 0.9.0 starts a new ensemble in that way, and would overwrite this member's log.
     pub(super) fn check_ensemble(&self, peer: MemberId, handshake: &peer::Greeting) -> Result<(), Status> {
         if handshake.ensemble_id == 0
             && self.identity.joined()
@@ -87,14 +87,16 @@ impl PeerService {
         if self.identity.joined() || theirs == 0 {
             return Ok(());
         }
+        // Another leader or an `init` may have claimed the disk since the handshake was checked.
+        if !self.identity.claim(theirs) {
+            return self.identity.admit_handshake(handshake).map(drop);
+        }
         let failed =
             |cause: &str| format!("member {} cannot join ensemble {theirs:016x}: {cause}", self.identity.member());
         let dir =
             self.dir.upgrade().ok_or_else(|| Status::unavailable(failed("it is shutting down; start it again")))?;
         let bound = spawn_blocking(move || dir.bind(theirs)).await.map_err(ended)?;
-        self.identity.belongs_to(bound.map_err(|error| Status::internal(failed(&error.to_string())))?);
-        // Check again, because a leader of another ensemble may have bound the disk first.
-        self.identity.admit_handshake(handshake).map(drop)
+        bound.map(drop).map_err(|error| Status::internal(failed(&error.to_string())))
     }
 
     /// Rejects the handshake of a TLS caller that cannot be a member. An unknown member may be new or removed.
@@ -118,14 +120,9 @@ impl PeerService {
     }
 
     /// Fails unless this disk may vote. A disk that has not joined may replace one whose votes and entries were lost.
-    pub(super) async fn check_vote(&self) -> Result<(), Status> {
-        // Wait briefly, because during a bootstrap this member may be slightly behind the candidate.
-        let mut may_vote = self.identity.may_vote();
-        let wait = self.timing.lease() / 2;
-        // Drop the returned guard immediately: `votes_now` takes the same lock below.
-        let may_vote = tokio::time::timeout(wait, may_vote.wait_for(|may_vote| *may_vote)).await.is_ok();
+    pub(super) fn check_vote(&self) -> Result<(), Status> {
         let member = self.identity.member();
-        if !may_vote {
+        if !*self.identity.may_vote().borrow() {
             return Err(Status::unavailable(format!(
                 "member {member} cannot vote: it has not joined the ensemble yet; if this persists, start the other \
                  members"

@@ -59,13 +59,10 @@ impl ApplyDispatcher {
         self.session_changes.stamps().applied(before.next(), commands, Clock::now());
         self.digests.reached(&report.digest_marks);
         self.session_changes.set_ending(report.some_are_ending);
-        let mut zxid = before;
+        for session in report.opened.iter().copied().chain(commands.iter().filter_map(session_of)) {
+            self.session_changes.tell(session);
+        }
         for command in commands {
-            // Every command has its own zxid, even one that had no effect.
-            zxid = zxid.next();
-            if let Some(session) = session_of(command, zxid) {
-                self.session_changes.tell(session);
-            }
             // Following the no-op of an earlier incarnation would resend the current one, and so retire every stream.
             if command.lane.seq == 1 && command.lane.incarnation == self.proposals.incarnation() {
                 self.replica.read(|tree| self.proposals.follow(tree, self.identity.disk_id()));
@@ -124,10 +121,9 @@ impl ApplyDispatcher {
     }
 }
 
-/// The session that a command opens, resumes or closes.
-fn session_of(command: &Command, zxid: Zxid) -> Option<SessionId> {
+/// The session that a command resumes or closes.
+fn session_of(command: &Command) -> Option<SessionId> {
     match &command.op {
-        Op::OpenSession { .. } => Some(SessionId::opened_by(command.lane.member, zxid)),
         Op::AttachSession { session, .. } | Op::ExpireSession { session, .. } => Some(*session),
         Op::CloseSession { .. } => Some(command.author.session),
         Op::Create(_)
@@ -138,7 +134,9 @@ fn session_of(command: &Command, zxid: Zxid) -> Option<SessionId> {
         | Op::Join(_)
         | Op::Leave { .. }
         | Op::Conditional(_) => None,
-        Op::Reap(_)
+        Op::OpenSession { .. }
+        | Op::AdvanceZxid { .. }
+        | Op::Reap(_)
         | Op::PublishConfig { .. }
         | Op::RegisterMember { .. }
         | Op::RaiseLevel { .. }

@@ -39,6 +39,7 @@ use crate::{
         identity::{MemberIdentity, handshake, registered_disks::RegisteredDisks},
         leader::queue::{LeaderGone, LeaderHandle, Sender},
         leadership::{Contact, Leadership, changes::LeaderChanges, reports::encode_members, vote_promise::VotePromise},
+        membership::init::Initializer,
         peers::{
             links::Links,
             socket::{PeerAtSocket, PeerIo},
@@ -73,6 +74,7 @@ pub(crate) struct PeerService {
     /// Weak, because a connection that lingers must not keep the directory locked.
     pub(crate) dir: Weak<DataDir>,
     pub(crate) links: Links,
+    pub(crate) initializer: Arc<Initializer>,
     pub(crate) disks: Arc<RegisteredDisks>,
     pub(crate) view: Arc<StatusView>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -356,7 +358,7 @@ impl Peer for PeerService {
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteReply>, Status> {
         let (peer, handshake) = self.admit(request.metadata(), request.extensions()).await?;
         self.check_ensemble(peer, &handshake)?;
-        self.check_vote().await?;
+        self.check_vote()?;
         let request = request.into_inner();
         let vote = request.vote.ok_or_else(|| missing("vote request", "vote"))?;
         let vote = codec::vote_from_proto(&vote).map_err(malformed)?;
@@ -454,6 +456,13 @@ impl Peer for PeerService {
         self.admit(request.metadata(), request.extensions()).await?;
         let reports = self.stop.run_until_cancelled(self.slots.report(&self.view.replica, request.into_inner())).await;
         reports.map(Response::new).ok_or_else(|| ended("the member is shutting down"))
+    }
+
+    async fn initialize(&self, request: Request<peer::EnsembleId>) -> Result<Response<peer::EnsembleId>, Status> {
+        self.admit(request.metadata(), request.extensions()).await?;
+        let existing = self.initializer.run(request.into_inner().id).await;
+        let id = existing.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(peer::EnsembleId { id }))
     }
 
     async fn compare_digest(&self, request: Request<peer::DigestMark>) -> Result<Response<peer::DigestMark>, Status> {

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::pace::Pace;
 use crate::{
-    blocking::spawn_blocking,
+    blocking::{ClosedOnPool, spawn_blocking},
     ensemble::{
         error::SnapshotStoreError,
         handle::Ensemble,
@@ -132,8 +132,9 @@ impl LogSender<'_> {
         info!(index = id.index, bytes = snapshot.bytes, "sending snapshot to observer");
         send(frames, Content::Snapshot(snapshot.to_proto())).await?;
         held_at(self.ensemble.parts.process, "before-snapshot").await;
-        let mut reader =
-            spawn_blocking(move || store.open(&snapshot)).await?.map_err(|error| self.unreadable(error))?;
+        let mut reader = spawn_blocking(move || store.open(&snapshot).map(ClosedOnPool::new))
+            .await?
+            .map_err(|error| self.unreadable(error))?;
         loop {
             held_at(self.ensemble.parts.process, "in-snapshot").await;
             let chunk;

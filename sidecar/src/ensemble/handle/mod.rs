@@ -1,5 +1,6 @@
 //! [`Ensemble`], the handle through which the rest of the server uses a running member or observer.
 
+mod init;
 pub(super) mod members;
 pub(super) mod observers;
 pub(super) mod upgrade;
@@ -27,6 +28,7 @@ use super::{
     },
     leader::transfer::{LeadershipTransfer, TransferError},
     leadership::Leadership,
+    membership::init::Initializer,
     peers::{links::Links, socket::PeerSockets},
     pending::{
         barriers::PendingBarriers,
@@ -43,6 +45,7 @@ use super::{
 };
 use crate::{
     blocking::spawn_blocking,
+    clock::sleep_with_others,
     config::MemoryBudget,
     injection::is_injected,
     opaque_arc::OpaqueArc,
@@ -103,6 +106,9 @@ pub(super) struct Voter {
     pub(super) view: Arc<StatusView>,
     pub(super) hand_over: LeadershipTransfer,
     pub(super) links: Links,
+    pub(super) initializer: Arc<Initializer>,
+    /// See [`Ensemble::quarantine_dir`].
+    pub(super) quarantine: Mutex<Option<PathBuf>>,
 }
 
 impl Voter {
@@ -257,7 +263,7 @@ impl Ensemble {
             let stuck = view.and_then(|view| view.contact.borrow().stuck);
             [self.parts.sockets.names.check(), round_trip, stuck.map(|stuck| stuck.to_string())]
         };
-        tokio::join!(monitor_memory(|| self.memory()), self.parts.slowness.monitor(causes));
+        tokio::join!(monitor_memory(|| self.memory()), self.parts.slowness.monitor(causes), self.monitor_quarantine());
     }
 
     /// What currently slows this server down.
@@ -277,9 +283,25 @@ impl Ensemble {
 
     /// The directory into which this server has quarantined unusable data, if any.
     pub(crate) fn quarantine_dir(&self) -> Option<PathBuf> {
+        self.quarantine().lock().clone()
+    }
+
+    fn quarantine(&self) -> &Mutex<Option<PathBuf>> {
         match &self.parts.kind {
-            Kind::Voter(voter) => voter.dir.lock().as_ref()?.quarantine_dir(),
-            Kind::Observer(view) => view.quarantine_dir(),
+            Kind::Voter(voter) => &voter.quarantine,
+            Kind::Observer(view) => &view.quarantine,
+        }
+    }
+
+    /// Forgets the quarantined data once an operator has deleted it. Never resolves.
+    async fn monitor_quarantine(&self) {
+        loop {
+            sleep_with_others(self.parts.timing.lag_checked_every()).await;
+            if let Some(dir) = self.quarantine_dir()
+                && spawn_blocking(move || !dir.exists()).await.unwrap_or(false)
+            {
+                *self.quarantine().lock() = None;
+            }
         }
     }
 
@@ -372,7 +394,7 @@ fn observer_status(view: &UpstreamView, parts: &Parts) -> Status {
     let log = parts.source.log();
     let applied_index = parts.replica.applied().borrow().log_index;
     let has_leader = !parts.readiness.borrow().missing.contains(&NotReady::NoLeader);
-    let space = parts.space.measure().ok();
+    let space = parts.space.last();
     let link = view.link();
     let link = link.borrow();
     Status {

@@ -55,7 +55,7 @@ impl SpaceLevel {
 pub(crate) async fn monitor_observer_disk(disk: &DiskSpace) {
     let mut logged = SpaceLevel::Plenty;
     loop {
-        if let Ok(space @ Space { free_bytes, .. }) = disk.measure() {
+        if let Some(space @ Space { free_bytes, .. }) = disk.refresh().await {
             match logged.transition(space) {
                 Some(SpaceLevel::Low) => {
                     error!(
@@ -84,7 +84,7 @@ impl FreeSpaceMonitor {
             let mut logged = SpaceLevel::Plenty;
             let mut logged_low = Vec::new();
             loop {
-                let space = self.free_space.measure();
+                let space = self.free_space.space.refresh().await;
                 self.free_space.exhausted.store(space.is_some_and(|space| space.exhausted), Ordering::Relaxed);
                 let is_low = space.is_some_and(|space| space.low);
                 self.free_space.is_low.send_if_modified(|known| std::mem::replace(known, is_low) != is_low);
@@ -94,7 +94,7 @@ impl FreeSpaceMonitor {
                 if self.leadership.borrow().leads {
                     self.log_low_members(&mut logged_low);
                 }
-                if space.is_some_and(|space| space.plenty) {
+                if space.is_none_or(|space| space.plenty) {
                     sleep_with_others(PLENTY_PAUSE).await;
                 } else {
                     sleep(self.timing.reconcile_every()).await;

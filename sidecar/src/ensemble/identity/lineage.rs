@@ -1,7 +1,7 @@
 //! Determines whether one ensemble is the successor of another.
 //!
 //! `quorate recover` and `quorate snapshot restore` create a new ensemble from the state of an old one. The new
-//! ensemble id keeps the upper half of the old id, so all ensembles that descend from one bootstrap share it. Within
+//! ensemble id keeps the upper half of the old id, so all ensembles that descend from one `quorate init` share it. Within
 //! such a family, the ensemble with the greater first zxid was created later and supersedes the others. Both values are
 //! part of the tree, so they reach every replica and every backup without a format of their own.
 //!
@@ -19,7 +19,7 @@ const FAMILY: u64 = 0xffff_ffff_0000_0000;
 pub(crate) struct Lineage {
     /// The ensemble's id; 0 if it is unknown.
     pub(crate) ensemble_id: u64,
-    /// The zxid at which the ensemble started; 0 if it was bootstrapped empty.
+    /// The zxid at which the ensemble started; 0 if it started empty.
     pub(crate) first_zxid: Zxid,
 }
 

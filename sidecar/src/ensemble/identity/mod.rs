@@ -51,12 +51,10 @@ pub(crate) struct MemberIdentity {
     joined: AtomicBool,
     ensemble_id: AtomicU64,
     first_zxid: AtomicU64,
-    /// Whether this disk may bootstrap an ensemble: it does not replace a lost disk, and its member is listed.
+    /// Whether this disk may be part of a new ensemble: it does not replace a lost disk, and its member is listed.
     may_bootstrap: bool,
     /// The member list in the settings.
     configured: Addresses,
-    /// Whether `--join` provides further seed addresses.
-    has_seeds: bool,
     sightings: Sightings,
     /// Set when this member learns that it must stop permanently.
     dismissal: watch::Sender<Option<Dismissal>>,
@@ -101,7 +99,6 @@ impl MemberIdentity {
             first_zxid: AtomicU64::new(0),
             may_bootstrap: !credentials.replaces_lost && config.peers.contains_key(&config.member),
             configured: config.peers.clone(),
-            has_seeds: !config.join.is_empty(),
             sightings: Sightings::default(),
             dismissal: watch::Sender::default(),
             level: AtomicU32::new(0),
@@ -160,15 +157,10 @@ impl MemberIdentity {
         &self.known
     }
 
-    /// Whether this disk may take part in bootstrapping an ensemble.
+    /// Whether this disk may be part of a new ensemble.
     pub(crate) fn may_bootstrap(&self) -> bool {
         let known = self.known.now();
         self.may_bootstrap && !known.is_agreed() && known.members.contains_key(&self.member)
-    }
-
-    /// The configured member list, if an emptied disk would have no other way to find the ensemble.
-    pub(crate) fn only_list(&self) -> Option<&Addresses> {
-        (!self.has_seeds).then_some(&self.configured)
     }
 
     pub(crate) fn sightings(&self) -> &Sightings {
@@ -190,10 +182,14 @@ impl MemberIdentity {
         &self.zookeeper_address
     }
 
-    /// Records that this disk holds data of an ensemble, even before it has joined. Other ensembles are then rejected.
-    pub(crate) fn belongs_to(&self, ensemble_id: u64) {
-        self.ensemble_id.store(ensemble_id, Ordering::Relaxed);
-        self.known.bind(ensemble_id);
+    /// Ties this disk to an ensemble until the process exits, unless it already belongs to one. Returns whether it
+    /// belongs to this one. Other ensembles are then rejected, even before the disk has joined.
+    pub(crate) fn claim(&self, ensemble_id: u64) -> bool {
+        let claimed = self.ensemble_id.compare_exchange(0, ensemble_id, Ordering::Relaxed, Ordering::Relaxed);
+        if claimed.is_ok() {
+            self.known.bind(ensemble_id);
+        }
+        self.ensemble_id() == ensemble_id
     }
 
     /// Persists that this disk has joined an ensemble with the currently known members, and allows it to vote.
@@ -204,7 +200,7 @@ impl MemberIdentity {
         let list = self.known.now().text.clone();
         let recorded = spawn_blocking(move || dir.set_joined(ensemble_id, &list)).await;
         recorded.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        self.belongs_to(ensemble_id);
+        self.ensemble_id.store(ensemble_id, Ordering::Relaxed);
         self.joined.store(true, Ordering::Relaxed);
         self.may_vote.send_replace(true);
         info!(member = %self.member, ensemble = format_args!("{ensemble_id:016x}"), "joined the ensemble");
@@ -216,8 +212,8 @@ impl MemberIdentity {
         self.level.store(level, Ordering::Relaxed);
     }
 
-    /// Lets this disk vote before it has applied its registration: either no member has joined an ensemble, so it may
-    /// help to bootstrap one, or its log contains the registration.
+    /// Lets this disk vote before it has applied its registration: either it has just created the ensemble, or its log
+    /// contains the registration.
     pub(crate) fn let_vote(&self) {
         self.may_vote.send_replace(true);
     }

@@ -5,8 +5,7 @@
 //! majority of these disks to commit anything.
 //!
 //! An acknowledgement counts only if it comes from the registered disk, because a member that lost its disk has lost
-//! what it acknowledged. Until a majority of the disks is registered, no client write is accepted, so nothing can be
-//! lost and every member receives the log.
+//! what it acknowledged. No client write is accepted until a majority of the disks is registered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +34,6 @@ use crate::ensemble::codec::{
 pub(crate) struct RegisteredDisks {
     known: Arc<KnownMembers>,
     table: RwLock<Table>,
-    /// The number of voters; in a joint configuration, that of the smaller set.
     voters: AtomicUsize,
 }
 
@@ -110,11 +108,16 @@ impl RegisteredDisks {
         self.voters.store(joint.map(BTreeSet::len).min().unwrap_or_default(), Ordering::Relaxed);
     }
 
-    /// Whether client writes may be accepted: a majority of the members is registered and votes. A restored ensemble
+    /// The number of voters; in a joint configuration, that of the smaller set.
+    pub(crate) fn voters(&self) -> usize {
+        self.voters.load(Ordering::Relaxed)
+    }
+
+    /// Whether client writes may be accepted: a majority of the members is registered and votes. Every ensemble
     /// starts with a single voter, which would otherwise acknowledge writes that are on only one disk.
     pub(crate) fn writes_open(&self) -> bool {
         let table = self.table.read();
-        table.has_desired_membership || table.writes_open && self.voters.load(Ordering::Relaxed) > table.members / 2
+        table.has_desired_membership || table.writes_open && self.voters() > table.members / 2
     }
 
     pub(crate) fn registered(&self, member: MemberId) -> Option<u64> {
@@ -129,11 +132,7 @@ impl RegisteredDisks {
 
     /// Whether the leader may replicate to this disk and count its responses.
     pub(crate) fn may_replicate_to(&self, member: MemberId, disk_id: u64) -> bool {
-        let table = self.table.read();
-        match table.registered.get(&member) {
-            Some(registered) => *registered == disk_id,
-            None => !table.writes_open,
-        }
+        self.registered(member) == Some(disk_id)
     }
 }
 
@@ -152,15 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn unregistered_members_receive_the_log_until_writes_are_enabled() {
-        let disks = table(&[(1, 11)]);
-
-        assert!(disks.may_replicate_to(MemberId(2), 22));
-        assert!(!disks.may_replicate_to(MemberId(1), 12), "a registered member must use its registered disk");
-    }
-
-    #[test]
-    fn only_registered_disks_receive_the_log_once_writes_are_enabled() {
+    fn only_registered_disks_receive_the_log() {
         let disks = table(&[(1, 11), (2, 22)]);
 
         assert!(disks.may_replicate_to(MemberId(2), 22));

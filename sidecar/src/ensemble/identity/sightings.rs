@@ -1,5 +1,5 @@
 //! What other servers have recently claimed about themselves. The claims are unverified: they are shown to operators,
-//! and can delay a bootstrap.
+//! and can delay the creation of an ensemble.
 
 use std::{collections::BTreeMap, time::Duration};
 

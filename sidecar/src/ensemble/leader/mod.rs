@@ -1,6 +1,7 @@
 //! The leader's work (batching proposals, confirming reads, expiring sessions), and the detection and replacement of a
 //! failed leader.
 
+pub(super) mod cold_start;
 mod engine;
 pub(super) mod expiry_log;
 pub(super) mod failure_detector;

@@ -4,7 +4,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesOrdered,
+};
 use openraft::{
     Instant as _, LinearizerOption, ReadPolicy,
     async_runtime::watch::WatchReceiver,
@@ -22,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use super::{
+    cold_start::ColdStart,
     engine::{
         Confirmation, Confirmed, EXPIRY_PERIOD_MAX, Entry, EntryInFlight, LeaderEngine, LeaderSettings, ReadTree,
     },
@@ -62,6 +67,7 @@ pub(crate) struct LeaderTask {
     pub(crate) followers: Arc<HeartbeatQuorum>,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leader: LeaderHandle,
+    pub(crate) cold_start: ColdStart,
     pub(crate) queue: LeaderQueue,
     pub(crate) log: Log,
     /// The last entry that is durable on this disk.
@@ -76,6 +82,8 @@ pub(crate) struct LeaderTask {
 struct Leading {
     engine: LeaderEngine,
     streams: Streams,
+    /// The proposals of members wait while this is in progress.
+    cold_start: Option<BoxFuture<'static, ()>>,
     in_flight: FuturesOrdered<BoxFuture<'static, EntryEnd>>,
     confirmations: FuturesOrdered<BoxFuture<'static, Result<u64, Unconfirmed>>>,
     /// When the last confirmation started.
@@ -88,8 +96,9 @@ struct Leading {
     expiry_log: ExpiryLog,
 }
 
-/// The completion of an entry or a confirmation that was in flight.
+/// The completion of something that was in flight.
 enum Completed {
+    ColdStart,
     Entry(EntryEnd),
     Confirmation(Result<u64, Unconfirmed>),
 }
@@ -158,6 +167,7 @@ impl LeaderTask {
                     }
                 }
                 Some((leading, completed)) = next_completed(&mut leading) => match completed {
+                    Completed::ColdStart => leading.cold_start = None,
                     Completed::Entry((entry, Ok(()))) => leading.engine.entry_applied(&entry, Clock::now()),
                     Completed::Entry((entry, Err(Rejection::LeaseExpired))) => {
                         leading.engine.entry_refused(&entry);
@@ -219,6 +229,7 @@ impl LeaderTask {
         Leading {
             engine: LeaderEngine::new(settings),
             streams: Streams::default(),
+            cold_start: self.cold_start.is_needed().then(|| self.cold_start.clone().run(term).boxed()),
             in_flight: FuturesOrdered::new(),
             confirmations: FuturesOrdered::new(),
             confirming_since: Clock::now(),
@@ -280,9 +291,10 @@ impl LeaderTask {
     }
 
     /// Submits the waiting proposals to Raft, in as many entries as may be in flight.
-    async fn propose(&self, Leading { engine, in_flight, .. }: &mut Leading) {
+    async fn propose(&self, Leading { engine, in_flight, cold_start, .. }: &mut Leading) {
         while engine.may_propose(self.followers.is_far()) {
-            let next = engine.next_entry(Clock::now(), Clock::wall_ms(), self.disks.writes_open());
+            let next =
+                engine.next_entry(Clock::now(), Clock::wall_ms(), self.disks.writes_open() && cold_start.is_none());
             let Some(Entry { batch, in_flight: entry, spans }) = next else { return };
             let (responder, end) = OneshotResponder::<Types, ClientWriteResult<Types>>::new_pair();
             if let Err(fatal) = self.raft.client_write_ff(BatchBytes(batch.finish()), Some(responder)).await {
@@ -469,13 +481,14 @@ fn send(Leading { engine, streams, .. }: &mut Leading, answers: Vec<(StreamId, p
     }
 }
 
-/// Waits for an entry or a confirmation to complete. Returns `None` if none is in flight. Cancel safe.
+/// Waits for the next completion. Returns `None` if none is in flight. Cancel safe.
 async fn next_completed(leading: &mut Option<Leading>) -> Option<(&mut Leading, Completed)> {
     let leading = leading.as_mut()?;
     let completed = tokio::select! {
         biased;
         Some(end) = leading.in_flight.next() => Completed::Entry(end),
         Some(answer) = leading.confirmations.next() => Completed::Confirmation(answer),
+        Some(()) = OptionFuture::from(leading.cold_start.as_mut()) => Completed::ColdStart,
         else => return None,
     };
     Some((leading, completed))

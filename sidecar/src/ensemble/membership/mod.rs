@@ -1,9 +1,10 @@
-//! The tasks that act on the membership: bootstrapping, finding the ensemble, changing the voters, and stopping a
+//! The tasks that act on the membership: creating, finding and joining the ensemble, changing the voters, and stopping a
 //! removed member.
 
-pub(super) mod bootstrap;
 mod config_lines;
 pub(super) mod finder;
+pub(super) mod init;
+pub(super) mod joining;
 mod next_step;
 pub(super) mod preflight;
 pub(super) mod reconciler;

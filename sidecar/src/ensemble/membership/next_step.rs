@@ -48,8 +48,7 @@ pub(crate) enum Step {
     LeaveJointConfig,
     /// Removes a member whose disk was replaced, until its new disk is registered.
     RemoveReplaced(u64),
-    /// Registers these members' disks in one entry. No bootstrap is possible once any member has joined, so a majority
-    /// must be able to vote by then.
+    /// Registers these members' disks in one entry.
     Register(Vec<(u64, u64)>),
     /// Adds a member as a learner.
     AddLearner(u64),

@@ -59,6 +59,9 @@ impl Cache {
     /// Closes the log, and returns the directory's path.
     pub(super) async fn close(self) -> PathBuf {
         self.log.close().await;
-        self.dir.path().to_owned()
+        let path = self.dir.path().to_owned();
+        // This fails only if the runtime is shutting down, which also closes the files.
+        _ = spawn_blocking(move || drop(self)).await;
+        path
     }
 }

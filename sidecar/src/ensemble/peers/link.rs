@@ -225,11 +225,6 @@ impl PeerLink {
         self.connector.is_refused().await
     }
 
-    /// Whether the peer's address accepts TCP connections, even if the process does not respond yet.
-    pub(crate) async fn accepts_connections(&self) -> bool {
-        self.connector.accepts_connections().await
-    }
-
     /// The peer's last accepted handshake.
     pub(crate) fn known(&self) -> Option<Greeting> {
         self.handshake.lock().clone()

@@ -413,11 +413,6 @@ impl PeerConnector {
         timeout(self.sockets.timing.lease(), ask).await.unwrap_or(false)
     }
 
-    /// Whether a TCP connection to the peer can be established.
-    pub(crate) async fn accepts_connections(&self) -> bool {
-        timeout(self.sockets.timing.lease(), self.reach(&self.address())).await.is_ok_and(|dialled| dialled.is_ok())
-    }
-
     async fn dial(&self, address: SocketAddr) -> io::Result<TcpStream> {
         if let Some(faults) = &self.sockets.faults {
             faults.connect_to(self.peer).await?;

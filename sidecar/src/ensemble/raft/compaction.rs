@@ -93,7 +93,7 @@ impl Compactor {
                     pause = Duration::ZERO;
                     let grown_then = std::mem::replace(&mut grown, self.grown());
                     let quiet = grown.saturating_sub(grown_then) <= QUIET_BYTES_MAX;
-                    let low = self.space.measure().is_ok_and(|space| space.low);
+                    let low = self.space.last().is_some_and(|space| space.low);
                     if low {
                         self.purge_before_newest().await;
                     }

@@ -78,7 +78,7 @@ impl LoadedDisk {
         let own = (config.member, identity.disk_id());
         let registered_in = replica.read(|tree| tree.ensemble_id().filter(|_| tree.disks().any(|disk| disk == own)));
         if let Some(ensemble_id) = registered_in.filter(|_| !identity.joined()) {
-            identity.belongs_to(ensemble_id);
+            identity.claim(ensemble_id);
         }
         Ok(Self { dir: Arc::new(dir), log, space, snapshots, identity, disks, logged_positions, registered_in })
     }

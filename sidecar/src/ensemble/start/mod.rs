@@ -30,6 +30,7 @@ use super::{
     },
     identity::stale_disk::{self, StaleDiskCheck},
     leader::{
+        cold_start::ColdStart,
         failure_detector::FailureDetector,
         heartbeat_timer::HeartbeatTimer,
         queue::{LeaderHandle, LeaderQueue},
@@ -38,8 +39,8 @@ use super::{
     },
     leadership::{Contact, Leadership, heartbeat_quorum::HeartbeatQuorum, vote_promise::VotePromise},
     membership::{
-        bootstrap::Bootstrap, finder::MemberFinder, preflight, reconciler::MembershipReconciler, removal::Removal,
-        tracker,
+        finder::MemberFinder, init::Initializer, joining::Joining, preflight, reconciler::MembershipReconciler,
+        removal::Removal, tracker,
     },
     peers::{faults::Faults, links::Links, socket::PeerSockets},
     pending::proposal_stream::ProposalStream,
@@ -90,6 +91,7 @@ struct Member {
     digests: Arc<DigestMarks>,
     view: Arc<StatusView>,
     hand_over: LeadershipTransfer,
+    initializer: Arc<Initializer>,
 }
 
 impl Member {
@@ -178,12 +180,24 @@ impl Member {
             leadership,
             timing,
         };
+        let tasks = TaskTracker::new();
+        let initializer = Arc::new(Initializer {
+            raft: raft.clone(),
+            identity: disk.identity.clone(),
+            links: links.clone(),
+            sockets: sockets.clone(),
+            join: config.join.clone(),
+            timing,
+            tasks: tasks.clone(),
+        });
         let voter = Voter {
             raft: raft.clone(),
             dir: Mutex::new(Some(disk.dir.clone())),
             view: view.clone(),
             hand_over: hand_over.clone(),
             links: links.clone(),
+            initializer: initializer.clone(),
+            quarantine: Mutex::new(disk.dir.quarantine_dir()),
         };
         let parts = OpaqueArc::new(Parts {
             kind: Kind::Voter(voter),
@@ -205,11 +219,12 @@ impl Member {
             member_feeds: Arc::default(),
             snapshot_requests,
             failure: Arc::default(),
-            tasks: TaskTracker::new(),
+            tasks,
             stop: CancellationToken::new(),
             hangup,
         });
-        let member = Self { config, timing, disk, parts, links, raft, promise, stored, digests, view, hand_over };
+        let member =
+            Self { config, timing, disk, parts, links, raft, promise, stored, digests, view, hand_over, initializer };
 
         // Start the disk checks first, because every handshake uses the stale disk check.
         member.check_disk();
@@ -308,7 +323,18 @@ impl Member {
     }
 
     fn lead(&self, queue: LeaderQueue) {
+        let cold_start = ColdStart {
+            member: self.config.member,
+            raft: self.raft.clone(),
+            replica: self.parts.replica.clone(),
+            proposals: self.parts.proposals.clone(),
+            disks: self.disk.disks.clone(),
+            links: self.links.clone(),
+            leader: self.hand_over.leader.clone(),
+            timing: self.timing,
+        };
         let task = LeaderTask {
+            cold_start,
             member: self.config.member,
             raft: self.raft.clone(),
             replica: self.parts.replica.clone(),
@@ -332,6 +358,7 @@ impl Member {
     fn serve_peers(&self, listener: Listener, contact: watch::Sender<Contact>) {
         let service = PeerService {
             append_activity: Arc::default(),
+            initializer: self.initializer.clone(),
             raft: self.raft.clone(),
             identity: self.disk.identity.clone(),
             dir: Arc::downgrade(&self.disk.dir),
@@ -370,16 +397,16 @@ impl Member {
     }
 
     fn manage_membership(&self) {
-        let bootstrap = Bootstrap {
+        let joining = Joining {
             raft: self.raft.clone(),
             identity: self.disk.identity.clone(),
             links: self.links.clone(),
-            leadership: self.view.leadership.clone(),
+            initializer: self.initializer.clone(),
             timing: self.timing,
             dir: self.disk.dir.clone(),
             registered_in: self.disk.registered_in,
         };
-        self.spawn("bootstrap", |stop| bootstrap.run(stop));
+        self.spawn("joining", |stop| joining.run(stop));
         let reconciler = MembershipReconciler {
             raft: self.raft.clone(),
             replica: self.parts.replica.clone(),

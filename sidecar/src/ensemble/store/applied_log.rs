@@ -6,7 +6,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::snapshots::SnapshotStore;
-use crate::storage::{EntryId, Log};
+use crate::{
+    blocking::ClosedOnPool,
+    storage::{EntryId, Log},
+};
 
 /// Publishes the last applied entry. The task that applies entries updates it.
 #[derive(Debug)]
@@ -39,7 +42,7 @@ impl AppliedLog {
     /// Switches to a new log and snapshot store, and resets the last applied entry.
     pub(crate) fn replace(&self, log: Log, snapshots: Arc<SnapshotStore>) {
         self.reached.send_replace(None);
-        *self.files.lock() = (log, snapshots);
+        drop(ClosedOnPool::new(std::mem::replace(&mut *self.files.lock(), (log, snapshots))));
     }
 
     pub(crate) fn reach(&self, id: EntryId, digest: u64) {

@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use quorate_tree::MemberId;
 use tokio::sync::watch;
 
-use crate::storage::{DiskSpace, Space};
+use crate::storage::DiskSpace;
 
 /// The free space on this member's disk and, on the leader, on the disks of its followers.
 #[derive(Debug)]
 pub(crate) struct FreeSpace {
-    space: DiskSpace,
+    pub(crate) space: DiskSpace,
     /// Whether this member's disk is below its reserve.
     pub(crate) is_low: watch::Sender<bool>,
     /// On the leader: whether the disk of each connected member is below its reserve.
@@ -31,11 +31,6 @@ impl FreeSpace {
 
     pub(crate) fn dir(&self) -> &Path {
         self.space.dir()
-    }
-
-    /// Measures this member's disk. Returns `None` on failure; the next write then fails and reports the cause.
-    pub(crate) fn measure(&self) -> Option<Space> {
-        self.space.measure().ok()
     }
 
     /// Subscribes to whether this member's disk was below its reserve at the last measurement.

@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use crate::{
     advice::Diagnostic,
+    blocking::ClosedOnPool,
     ensemble::{
         codec::{
             self,
@@ -60,7 +61,7 @@ pub(crate) type SnapshotRequest = oneshot::Sender<Result<StoredSnapshot, Snapsho
 #[derive(Debug)]
 pub(crate) struct SnapshotCopy {
     pub(crate) zxid: Zxid,
-    pub(crate) file: File,
+    pub(crate) file: ClosedOnPool<File>,
     /// The size of the file.
     pub(crate) bytes: u64,
 }
@@ -260,7 +261,7 @@ impl SnapshotStore {
     /// Opens the raw file of a snapshot, for a backup.
     pub(crate) fn copy(&self, snapshot: &StoredSnapshot) -> Result<SnapshotCopy, SnapshotStoreError> {
         let (file, bytes) = self.files.open_file(snapshot.id)?;
-        Ok(SnapshotCopy { zxid: snapshot.zxid, file, bytes })
+        Ok(SnapshotCopy { zxid: snapshot.zxid, file: ClosedOnPool::new(file), bytes })
     }
 
     /// Loads a snapshot into a new tree.

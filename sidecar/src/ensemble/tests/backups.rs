@@ -3,7 +3,7 @@
 use std::{fs, io::Read, net::TcpListener, path::PathBuf};
 
 use super::*;
-use crate::ensemble::backup::{self, BackupError, Begun, ClockPolicy, FirstMember};
+use crate::ensemble::backup::{self, BackupError, Begun, ClockPolicy, FirstMember, Purpose};
 
 /// Returns a backup that contains the node `/kept`, and a stopped three-member cluster to restore it into.
 async fn backed_up() -> (TempDir, PathBuf, Cluster) {
@@ -30,7 +30,7 @@ pub(super) async fn back_up(cluster: &Cluster) -> (TempDir, PathBuf) {
 
 pub(super) async fn restore(cluster: &Cluster, file: &std::path::Path) -> Result<Begun, BackupError> {
     let first = FirstMember { member: MemberId(1), peers: cluster.peers.clone() };
-    backup::restore(file, cluster.hosts[&1].data_dir.path(), &first, ClockPolicy::Check).await
+    backup::restore(file, cluster.hosts[&1].data_dir.path(), &first, Purpose::Replace, ClockPolicy::Check).await
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
@@ -163,8 +163,8 @@ async fn back_to_back_restores_get_increasing_zxids() {
     let dir = cluster.hosts[&1].data_dir.path();
     let other = cluster.hosts[&2].data_dir.path();
 
-    let restored = backup::restore(&file, other, &first, ClockPolicy::Check).await.unwrap();
-    let again = backup::restore(&file, dir, &first, ClockPolicy::Check).await.unwrap();
+    let restored = backup::restore(&file, other, &first, Purpose::Replace, ClockPolicy::Check).await.unwrap();
+    let again = backup::restore(&file, dir, &first, Purpose::Replace, ClockPolicy::Check).await.unwrap();
     let (recovered, _) = backup::recover(dir, &first, ClockPolicy::Check).await.unwrap();
 
     assert!(restored.zxid < again.zxid && again.zxid < recovered.zxid, "{restored:?} {again:?} {recovered:?}");

@@ -12,7 +12,7 @@ use crate::ensemble::{
     codec::{command::decode_batch, types::BatchBytes},
     health::step_down::StepDown,
     identity::registered_disks::RegisteredDisks,
-    leader::{queue::LeaderHandle, task::LeaderTask},
+    leader::{cold_start::ColdStart, queue::LeaderHandle, task::LeaderTask},
     leadership::Leadership,
     membership::reconciler::MembershipReconciler,
     store::log::LogStore,
@@ -175,7 +175,18 @@ async fn disk_registration_is_retried_if_the_leader_task_starts_late() {
     let (leader, queue) = LeaderHandle::new();
     // This table is never refreshed, so the reconciler always sees an unregistered disk.
     let disks = Arc::new(RegisteredDisks::new(parts.view.identity.known().clone()));
+    let cold_start = ColdStart {
+        member: MemberId(1),
+        raft: parts.raft.clone(),
+        replica: replica.clone(),
+        proposals: ensemble.parts.proposals.clone(),
+        disks: disks.clone(),
+        links: parts.links.clone(),
+        leader: leader.clone(),
+        timing: parts.hand_over.timing,
+    };
     let task = LeaderTask {
+        cold_start,
         member: MemberId(1),
         raft: parts.raft.clone(),
         replica: replica.clone(),

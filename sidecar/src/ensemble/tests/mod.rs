@@ -141,7 +141,13 @@ impl Cluster {
         for member in members {
             self.start(member).await;
         }
+        self.initialize(1).await;
         self.ready().await;
+    }
+
+    /// Returns whether this has created the ensemble.
+    async fn initialize(&self, member: u8) -> bool {
+        timeout(PATIENCE, self.member(member).ensemble.initialize_when_possible()).await.unwrap().unwrap()
     }
 
     async fn start(&mut self, member: u8) {

@@ -131,6 +131,7 @@ async fn observer_with_a_forbidden_proposal_is_disconnected() {
         "no proposal".into(),
         of(MemberId(1), set("/", 1)),
         of(MemberId::OBSERVER, Op::RaiseLevel { level: LEVEL_MAX }),
+        of(MemberId::OBSERVER, Op::AdvanceZxid { clock_ms: i64::MAX }),
         of(MemberId::OBSERVER, Op::RegisterMember { member: MemberId(1), disk_id: 7, ensemble_id: 7 }),
         of(
             MemberId::OBSERVER,

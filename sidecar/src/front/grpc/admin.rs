@@ -116,6 +116,29 @@ impl Admin for AdminService {
         Ok(Response::new(status_reply(status, self.member.not_ready())))
     }
 
+    async fn initialize(
+        &self,
+        request: Request<proto::InitializeRequest>,
+    ) -> Result<Response<proto::InitializeReply>, Status> {
+        let requester = identify(&self.access, &request)?;
+        // A deployment may have no operator's certificate, and the key of a member already exposes all data.
+        let audited = match &requester.0.certificate {
+            Some(certificate) if self.member.is_member_certificate(certificate) => {
+                self.access.audit_action(&requester, "initialize")
+            }
+            _ => self.access.begin(&requester, Right::Members, "initialize")?,
+        };
+        let id = request.into_inner().ensemble_id;
+        if id == 0 {
+            return Err(Diagnostic::new("cannot create an ensemble with the ID 0").into_status(Code::InvalidArgument));
+        }
+        let created = audited.end(self.member.ensemble().initialize(id).await).map_err(|error| {
+            let code = if error.is_temporary() { Code::Unavailable } else { Code::FailedPrecondition };
+            cannot(code, "create the ensemble", Diagnostic::new(error))
+        })?;
+        Ok(Response::new(proto::InitializeReply { created }))
+    }
+
     async fn list_sessions(
         &self,
         request: Request<proto::ListSessionsRequest>,

@@ -66,7 +66,7 @@ async fn read(mut copy: SnapshotCopy) -> Result<Option<(BackupPart, State)>, Sta
     let zxid = copy.zxid;
     let reading = spawn_blocking(move || {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        (&mut copy.file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+        (&mut *copy.file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
         std::io::Result::Ok((chunk, copy))
     });
     let read = reading.await.map_err(|panicked| {

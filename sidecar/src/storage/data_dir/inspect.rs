@@ -4,8 +4,7 @@
 use std::{fs, io, path::Path};
 
 use super::{
-    BACKUP, DIVERGED, DataDirError, IDENTITY, LOCK, LOG, MET_ENSEMBLE, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED,
-    UNFINISHED,
+    BACKUP, DIVERGED, DataDirError, IDENTITY, LOCK, LOG, OLD_COPY, REMOVED, SNAPSHOTS, SUPERSEDED, UNFINISHED,
 };
 use crate::storage::{
     durable,
@@ -83,7 +82,7 @@ fn refuse_content(dir: &Path) -> Result<(), DataDirError> {
         return Err(match name.as_str() {
             LOCK if is_own_lock(&dir.join(LOCK)) => continue,
             name if FILE_SYSTEM_ENTRIES.contains(&name) || Path::new(name) == unfinished => continue,
-            QUARANTINE | REPLACES_LOST | MEMBERSHIP | UPSTREAMS | MET_ENSEMBLE => continue,
+            QUARANTINE | REPLACES_LOST | MEMBERSHIP | UPSTREAMS => continue,
             // The gateway's records, which do not depend on the replica.
             "registrations" | "lock-sessions" => continue,
             LOG | SNAPSHOTS => DataDirError::IdentityLost { dir, name },

@@ -205,7 +205,7 @@ impl Preallocator {
 
     /// Whether free space is below the reserve, or cannot be measured.
     fn is_disk_low(&self) -> bool {
-        self.space.measure().map_or(true, |space| space.low)
+        self.space.measure().is_ok_and(|space| space.low)
     }
 
     fn remove_spares(&self) {

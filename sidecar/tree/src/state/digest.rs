@@ -136,6 +136,10 @@ pub(crate) fn access_item(access: &Access) -> ItemHash {
     item([8, access.zxid().0, xxh3_64(&access.rules().encode_to_vec())])
 }
 
+pub(crate) fn skipped_item(skipped: &std::ops::Range<Zxid>) -> ItemHash {
+    item([10, skipped.start.0, skipped.end.0])
+}
+
 pub(crate) fn membership_item(desired: &DesiredMembership) -> ItemHash {
     let mut words = Words::default();
     for (member, address) in &desired.members {

@@ -1,4 +1,5 @@
-//! The replicated state about members: their proposal streams and disks, the ensemble id, and the feature level.
+//! The replicated state about members: their proposal streams and disks, the ensemble id, the feature level, and the
+//! zxids that were skipped at their cold starts.
 //!
 //! A proposal carries a `StreamPosition`: its member's id, an incarnation that counts the starts of the member's data
 //! directory, and a sequence number. The tree stores each member's incarnation and next sequence number, and ignores a
@@ -8,10 +9,16 @@
 //! The write numbers of sessions could not replace these streams. Assigning them on the server would add stored
 //! outcomes to every ZooKeeper session, and a member's own commands belong to no session.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
-use super::digest::{Digest, disk_item, ensemble_item, level_item, membership_item, stream_item};
-use crate::{DesiredMembership, MemberId, OBSERVER_LANES_MAX, StreamPosition};
+use super::digest::{Digest, disk_item, ensemble_item, level_item, membership_item, skipped_item, stream_item};
+use crate::{DesiredMembership, MemberId, OBSERVER_LANES_MAX, StreamPosition, Zxid};
+
+/// The number of skipped ranges that are kept. A range matters only until the sessions from before it have expired.
+const SKIPPED_MAX: usize = 8;
 
 /// The member tables. Each has at most 255 entries, except for the observers' streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +31,8 @@ pub(crate) struct Members {
     /// The ensemble's feature level.
     level: u32,
     desired: Option<DesiredMembership>,
+    /// The newest ranges of zxids that no command has had, oldest first.
+    skipped: VecDeque<Range<Zxid>>,
 }
 
 /// The position of a member's newest proposal stream.
@@ -138,6 +147,20 @@ impl Members {
         }
     }
 
+    pub(crate) fn skip(&mut self, skipped: Range<Zxid>, digest: &mut Digest) {
+        digest.add(skipped_item(&skipped));
+        self.skipped.push_back(skipped);
+        if self.skipped.len() > SKIPPED_MAX
+            && let Some(oldest) = self.skipped.pop_front()
+        {
+            digest.remove(skipped_item(&oldest));
+        }
+    }
+
+    pub(crate) fn skipped(&self) -> impl Iterator<Item = &Range<Zxid>> {
+        self.skipped.iter()
+    }
+
     pub(crate) fn desired(&self) -> Option<&DesiredMembership> {
         self.desired.as_ref()
     }
@@ -179,6 +202,9 @@ impl Members {
         }
         if let Some(desired) = &self.desired {
             digest.add(membership_item(desired));
+        }
+        for skipped in self.skipped() {
+            digest.add(skipped_item(skipped));
         }
     }
 }

@@ -336,6 +336,7 @@ impl Model {
             }
             Op::Conditional(_) => unreachable!("conditional writes are tested separately"),
             Op::EnrolObserver => unreachable!("observer streams are tested separately"),
+            Op::AdvanceZxid { .. } => unreachable!("skipped zxids are tested separately"),
             Op::ChangeMembers { members, replaces } => {
                 if self.level < 3 || members.is_empty() {
                     return Err(Refusal::BadArguments.into());

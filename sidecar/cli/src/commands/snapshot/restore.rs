@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, builder::RangedI64ValueParser};
 use quorate_sidecar::{
     Voters,
-    internal::backup::{self, Begun, ClockPolicy, FirstMember},
+    internal::backup::{self, Begun, ClockPolicy, FirstMember, Purpose},
 };
 use quorate_tree::MemberId;
 use serde::Serialize;
@@ -22,7 +22,7 @@ use crate::{
 ///
 /// Writes the data directory of the first member. Start that member first, then the others with empty data directories;
 /// they replicate from it. All sessions in the backup are expired, and new fencing tokens are greater than all earlier
-/// ones.
+/// ones. The command fails while a quorum of the backup's members is running.
 ///
 /// The new ensemble grants no lock and creates no other ephemeral node until the longest session timeout has passed, because
 /// clients of the old ensemble may still hold leases. Everything returns to its state in the backup: tokens revoked since
@@ -45,7 +45,12 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "ID=HOST:PORT,...")]
     ensemble: Voters,
 
-    /// Continue although the last write or the previous restore is ahead of this machine's clock. Check that clock
+    /// Create an unrelated copy for a test, while the original ensemble may be running. The copy has no service
+    /// registrations, and never supersedes the original
+    #[arg(long)]
+    separate: bool,
+
+    /// Continue although the last write or the fencing tokens are ahead of this machine's clock. Check that clock
     /// first: if it is behind, fencing tokens can go back
     #[arg(long)]
     trust_clock: bool,
@@ -66,6 +71,7 @@ pub(crate) struct Begin<'a> {
     pub(crate) begun: &'a Begun,
     /// Where the previous contents of the data directory were moved.
     pub(crate) replaced: Option<&'a Path>,
+    pub(crate) purpose: Purpose,
 }
 
 #[derive(Serialize)]
@@ -76,10 +82,10 @@ struct RestoreOutput<'a> {
     nodes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced: Option<&'a Path>,
-    notes: [&'static str; 4],
+    notes: &'static [&'static str],
 }
 
-/// What an operator must know after going back to an earlier state.
+/// What an operator must know after going back to an earlier state. The first note is only for a replacement.
 const NOTES: [&str; 4] = [
     "stop all members of the old ensemble before you start the new one",
     "locks and other ephemeral nodes are delayed until the longest session timeout has passed (45 s by default)",
@@ -89,27 +95,29 @@ const NOTES: [&str; 4] = [
 
 impl Restore {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self { file, data_dir, id, ensemble, trust_clock, output } = self;
+        let Self { file, data_dir, id, ensemble, separate, trust_clock, output } = self;
         let peers = ensemble.iter().map(|(member, address)| (member, address.to_string())).collect();
         let first = FirstMember { member: MemberId(id), peers };
         let clock = if trust_clock { ClockPolicy::Trust } else { ClockPolicy::Check };
+        let purpose = if separate { Purpose::Separate } else { Purpose::Replace };
         let progress = Progress::new("restoring the backup", Unit::Bytes);
         let restoring = async {
             let source = super::input::open(&file, &progress).await?;
-            Ok(progress.during(backup::restore(source, &data_dir, &first, clock)).await?)
+            Ok(progress.during(backup::restore(source, &data_dir, &first, purpose, clock)).await?)
         };
         let begun = Stop::listen()?.or(print_warnings(restoring)).await?;
-        Begin { id, list: &ensemble, begun: &begun, replaced: None }.show(output)
+        Begin { id, list: &ensemble, begun: &begun, replaced: None, purpose }.show(output)
     }
 }
 
 impl Begin<'_> {
     /// Prints the result and the next step.
     pub(crate) fn show(&self, format: Format) -> Result<(), Failure> {
-        let Self { id, list, begun: &Begun { ensemble_id, zxid, nodes }, replaced } = *self;
+        let Self { id, list, begun: &Begun { ensemble_id, zxid, nodes }, replaced, purpose } = *self;
+        let notes = if purpose == Purpose::Separate { &NOTES[1..] } else { &NOTES };
         let ensemble = format!("{ensemble_id:016x}");
         if format == Format::Json {
-            output::json(&RestoreOutput { member: id, ensemble, zxid, nodes, replaced, notes: NOTES })?;
+            output::json(&RestoreOutput { member: id, ensemble, zxid, nodes, replaced, notes })?;
             return Ok(());
         }
         output::line(format!("created ensemble {ensemble} with {nodes} nodes on member {id}"))?;
@@ -119,7 +127,7 @@ impl Begin<'_> {
         if list.len() > 1 {
             output::line(format!("start member {id} first, then the others with empty data directories"))?;
         }
-        NOTES.iter().try_for_each(output::line)?;
+        notes.iter().try_for_each(output::line)?;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! `quorate __kubernetes`: the commands that the Helm chart's Jobs run to create its Secrets.
+//! `quorate __kubernetes`: the commands that the Helm chart's Jobs run to create its Secrets and its ensemble.
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +19,7 @@ use super::{
     issue, read_authority,
 };
 use crate::{
+    commands::init,
     exit::{Exit, Failure},
     output,
 };
@@ -50,6 +51,13 @@ pub(crate) enum Kubernetes {
         #[arg(long)]
         client_namespace: Vec<String>,
     },
+    /// Run `quorate init`, with the ConfigMap NAME-initialized as its marker
+    Init {
+        #[command(flatten)]
+        release: Release,
+        #[command(flatten)]
+        request: Box<init::Request>,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -65,6 +73,7 @@ impl Kubernetes {
             Self::CreateAuthority { release, allow_existing_volumes } => {
                 release.create_authority(allow_existing_volumes).await
             }
+            Self::Init { release, request } => release.initialize(&request).await,
             Self::Issue { release, ca, role, observer_hosts, client_namespace } => {
                 let trusted = Files::from([(CERTIFICATE.into(), certificates_in(&ca)?)]);
                 for role in role {
@@ -85,6 +94,18 @@ impl Kubernetes {
 }
 
 impl Release {
+    async fn initialize(&self, init: &init::Request) -> Result<(), Failure> {
+        let config_maps = format!("/api/v1/namespaces/{}/configmaps", self.namespace);
+        let name = format!("{}-initialized", self.name);
+        if get(&format!("{config_maps}/{name}")).await?.is_some() {
+            return init.report(false);
+        }
+        let created = init.send().await?;
+        let marker = json!({ "metadata": { "name": name, "labels": { MANAGED_BY: "quorate" } } });
+        request("POST", &config_maps, Some(&marker)).await.map_err(api_failure)?;
+        init.report(created)
+    }
+
     /// Never replaces the Secret: the API server rejects a second creation, even from a concurrent Job.
     async fn create_authority(&self, allow_existing_volumes: bool) -> Result<(), Failure> {
         let Self { name, namespace } = self;

@@ -9,6 +9,8 @@ import { bytes, capitalize, duration, number, plural } from './format.js';
 const HISTORY_MS = 10 * 60 * 1000;
 const SAMPLE_INTERVAL_MS = 1000;
 const PROBLEMS_MAX = 20;
+/** The zxid rises faster only when it jumps to the clock, after a cold start. */
+const WRITES_PER_SECOND_MAX = 1e6;
 
 /**
  * The server keeps no history, so the charts show what this tab has seen.
@@ -21,7 +23,8 @@ let samples = [];
 export function recordSample({ clock_ms: atMs, zxid, counts }) {
   const last = samples.at(-1);
   if (last && Math.abs(atMs - last.atMs) < SAMPLE_INTERVAL_MS) return;
-  const writes = last ? Math.max(0, ((zxid - last.zxid) * 1000) / (atMs - last.atMs)) : null;
+  const rate = last ? Math.max(0, ((zxid - last.zxid) * 1000) / (atMs - last.atMs)) : Infinity;
+  const writes = rate < WRITES_PER_SECOND_MAX ? rate : null;
   samples = samples.filter((sample) => sample.atMs < atMs && atMs - sample.atMs < HISTORY_MS);
   samples.push({ atMs, zxid, writes, sessions: counts.sessions ?? 0 });
 }

@@ -7,7 +7,8 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use super::server::{mode, size_of, trimmed, version};
+use super::server::{mode, trimmed, version};
+use super::sizes::DirSizes;
 use crate::{
     front::zookeeper::ZookeeperService,
     net,
@@ -21,7 +22,7 @@ const QUOTAS_MAX: usize = 1_000;
 /// Microseconds per millisecond. Durations are recorded in microseconds and reported in milliseconds.
 const MICROSECONDS: u64 = 1_000;
 
-pub(crate) fn all(service: &ZookeeperService) -> String {
+pub(super) fn all(service: &ZookeeperService, sizes: DirSizes) -> String {
     let status = service.member.status(false);
     let levels = service.member.levels();
     let totals = service.connections.totals();
@@ -60,8 +61,8 @@ pub(crate) fn all(service: &ZookeeperService) -> String {
         lines.add("max_file_descriptor_count", max);
     }
     lines.add("uptime", service.member.uptime().as_millis());
-    lines.add("data_dir_size", size_of(&service.settings.storage.data_dir.join("snapshots")));
-    lines.add("log_dir_size", size_of(&service.settings.storage.data_dir.join("log")));
+    lines.add("data_dir_size", sizes.snapshots);
+    lines.add("log_dir_size", sizes.log);
     let voters = status.members.iter().filter(|member| member.voter).count();
     lines.add("quorum_size", voters);
     if status.role == Role::Leader && status.members.len() > 1 {

@@ -10,6 +10,7 @@ use crate::{config::FourLetterWord, front::access::Requester, session::Right};
 mod listings;
 mod metrics;
 mod server;
+mod sizes;
 
 /// How long the client has to read the response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -21,7 +22,7 @@ pub(crate) async fn answer(word: FourLetterWord, stream: &mut FrameStream, servi
     } else if !is_authorized(word, stream, service) {
         format!("{word} is not executed because it is for operators.\n")
     } else {
-        text(word, service)
+        text(word, service).await
     };
     // The client may have disconnected.
     let _ = stream.send(text.as_bytes(), ANSWER_WITHIN).await;
@@ -56,7 +57,7 @@ fn is_authorized(word: FourLetterWord, stream: &FrameStream, service: &Zookeeper
     })
 }
 
-fn text(word: FourLetterWord, service: &ZookeeperService) -> String {
+async fn text(word: FourLetterWord, service: &ZookeeperService) -> String {
     use FourLetterWord as W;
 
     // These words also work while the member is not serving clients.
@@ -70,12 +71,13 @@ fn text(word: FourLetterWord, service: &ZookeeperService) -> String {
     if !service.is_serving() && service.read_only().is_none() {
         return "This ZooKeeper instance is not currently serving requests\n".into();
     }
+    let sizes = sizes::DirSizes::measure(&service.settings.storage.data_dir);
     match word {
         W::Srvr => server::summary(service, ""),
         W::Stat => server::summary(service, &listings::clients(service)),
-        W::Mntr => metrics::all(service),
-        W::Conf => server::configuration(service),
-        W::Dirs => server::directories(service),
+        W::Mntr => metrics::all(service, sizes.await),
+        W::Conf => server::configuration(service, sizes.await),
+        W::Dirs => server::directories(sizes.await),
         W::Hash => server::digest(service),
         W::Cons => listings::connections(service),
         W::Dump => listings::sessions(service),

@@ -3,10 +3,10 @@
 use std::{
     fmt::Write as _,
     fs,
-    path::Path,
     time::{Duration, UNIX_EPOCH},
 };
 
+use super::sizes::DirSizes;
 use crate::{
     front::zookeeper::ZookeeperService,
     status::{Role, Status, StatusSource as _},
@@ -98,7 +98,7 @@ pub(crate) fn environment() -> String {
 }
 
 /// `conf`: those of ZooKeeper's settings that apply to Quorate.
-pub(crate) fn configuration(service: &ZookeeperService) -> String {
+pub(super) fn configuration(service: &ZookeeperService, sizes: DirSizes) -> String {
     let settings = &service.settings;
     let sessions = service.sessions.limits();
     let status = service.member.status(false);
@@ -110,8 +110,8 @@ pub(crate) fn configuration(service: &ZookeeperService) -> String {
          tickTime={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\nserverId={}\n",
         service.port,
         service.secure_port.map_or(-1, i32::from),
-        size_of(&settings.storage.data_dir.join("snapshots")),
-        size_of(&settings.storage.data_dir.join("log")),
+        sizes.snapshots,
+        sizes.log,
         settings.sessions.tick.as_millis(),
         settings.listeners.connections_per_address,
         sessions.timeout_ms_min,
@@ -128,10 +128,7 @@ pub(crate) fn configuration(service: &ZookeeperService) -> String {
 }
 
 /// `dirs`: the sizes of the snapshot and log directories.
-pub(crate) fn directories(service: &ZookeeperService) -> String {
-    let dir = &service.settings.storage.data_dir;
-    let snapshots = size_of(&dir.join("snapshots"));
-    let log = size_of(&dir.join("log"));
+pub(super) fn directories(DirSizes { snapshots, log }: DirSizes) -> String {
     format!("datadir_size: {snapshots}\nlogdir_size: {log}\n")
 }
 
@@ -139,12 +136,6 @@ pub(crate) fn directories(service: &ZookeeperService) -> String {
 pub(crate) fn digest(service: &ZookeeperService) -> String {
     let status = service.member.status(false);
     format!("{:x}: {}\n", status.zxid.0, status.digest)
-}
-
-/// The total size of the files in `dir`, or 0 if it cannot be read.
-pub(crate) fn size_of(dir: &Path) -> u64 {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).filter(fs::Metadata::is_file).map(|file| file.len()).sum()
 }
 
 #[cfg(test)]

@@ -66,6 +66,17 @@ pub(crate) struct Head {
     pub(crate) desired: Vec<MemberItem>,
     #[prost(uint64, tag = "10")]
     pub(crate) desired_zxid: u64,
+    /// The newest ranges of skipped zxids, oldest first. There are none below feature level 10.
+    #[prost(message, repeated, tag = "11")]
+    pub(crate) skipped: Vec<RangeItem>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct RangeItem {
+    #[prost(uint64, tag = "1")]
+    pub(crate) start: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) end: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

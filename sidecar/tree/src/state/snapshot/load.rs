@@ -189,6 +189,9 @@ impl TreeLoader {
             };
             tree.members.set_desired(desired, &mut tree.digest);
         }
+        for range in head.skipped {
+            tree.members.skip(Zxid(range.start)..Zxid(range.end), &mut tree.digest);
+        }
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::format::{
     AclListItem, DiskItem, EXPLICIT_CONTAINER, Head, Item, KEPT_PARENT, Kind, MemberItem, NodeItem, OutcomeItem,
-    SessionItem, StreamItem, Tail, format,
+    RangeItem, SessionItem, StreamItem, Tail, format,
 };
 use crate::{
     Acl, SessionId, Tree,
@@ -65,6 +65,7 @@ impl Tree {
             access_zxid: self.access.zxid().0,
             desired: desired.members.into_iter().map(entry).collect(),
             desired_zxid: desired.zxid.0,
+            skipped: self.members.skipped().map(|range| RangeItem { start: range.start.0, end: range.end.0 }).collect(),
         };
         let tail =
             Tail { nodes: self.nodes.count() as u64, sessions: self.sessions.count() as u64, digest: self.digest() };

@@ -1,0 +1,80 @@
+//! `quorate init`: creates a new ensemble.
+
+use std::{fs, path::PathBuf, time::Duration};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::{
+    ensemble::{Ensemble, duration},
+    exit::{Exit, Failure},
+    output::{self, Format},
+};
+
+/// Create a new, empty ensemble from running members
+///
+/// Members with empty data directories wait for this command. Run it once, at the first installation. All members in
+/// --ensemble must be running with the same list. If one has data, the command changes nothing and exits with code 16.
+///
+/// Do not run it at every boot. After the loss of all disks, it would start an ensemble without your settings and your
+/// access policy; restore a backup instead.
+#[derive(Args, Debug)]
+pub(crate) struct Init {
+    /// Do nothing if this file exists, and create it once the ensemble exists. For automation, with a file that outlives
+    /// the members' disks. The command then also succeeds if a member has data
+    #[arg(long, value_name = "FILE")]
+    marker: Option<PathBuf>,
+
+    #[command(flatten)]
+    request: Request,
+}
+
+/// The options of every command that creates an ensemble.
+#[derive(Args, Debug)]
+pub(crate) struct Request {
+    /// How long to wait for the members to start, and for the new ensemble to serve
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    wait: Duration,
+
+    #[command(flatten)]
+    ensemble: Ensemble,
+}
+
+impl Init {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let Self { marker, request } = self;
+        let Some(marker) = marker else {
+            if request.send().await? {
+                return request.report(true);
+            }
+            return Err(Failure::new(
+                Exit::AlreadyInitialized,
+                "cannot create the ensemble: a member already has data",
+            )
+            .next("run `quorate status` to check the existing ensemble"));
+        };
+        let failed =
+            |error| Failure::new(Exit::Refused, format!("cannot use the marker {}: {error}", marker.display()));
+        if fs::exists(&marker).map_err(failed)? {
+            return request.report(false);
+        }
+        let created = request.send().await?;
+        fs::File::create(&marker).and_then(|file| file.sync_all()).map_err(failed)?;
+        request.report(created)
+    }
+}
+
+impl Request {
+    /// Returns whether it has created the ensemble.
+    pub(crate) async fn send(&self) -> Result<bool, Failure> {
+        Ok(self.ensemble.admin()?.initialize(self.wait).await?)
+    }
+
+    pub(crate) fn report(&self, created: bool) -> Result<(), Failure> {
+        Ok(match self.ensemble.output {
+            Format::Json => output::json(&json!({ "created": created })),
+            Format::Table if created => output::line("created the ensemble"),
+            Format::Table => output::line("nothing to do: the ensemble was created earlier"),
+        }?)
+    }
+}
