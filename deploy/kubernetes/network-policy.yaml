@@ -8,10 +8,12 @@ spec:
     matchLabels: { app.kubernetes.io/name: quorate }
   policyTypes: [Ingress]
   ingress:
-    # Peer traffic between members.
+    # Peer traffic between members, and the recovery Job's check that they have stopped.
     - from:
         - podSelector:
             matchLabels: { app.kubernetes.io/name: quorate }
+        - podSelector:
+            matchLabels: { app.kubernetes.io/name: quorate-recovery }
       ports:
         - port: 7201
     # Clients and observers.

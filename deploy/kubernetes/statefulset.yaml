@@ -5,7 +5,7 @@ metadata:
   name: quorate
 spec:
   serviceName: quorate-members
-  # The pods listed in QUORATE_ENSEMBLE bootstrap the ensemble. Additional pods wait for `quorate member add`.
+  # The pods listed in QUORATE_ENSEMBLE are the initial members. Additional pods wait for `quorate member add`.
   replicas: 3
   # Member ids start at 1, so the pod ordinals do too.
   ordinals:
@@ -60,7 +60,7 @@ spec:
                   fieldPath: metadata.namespace
             - name: QUORATE_ENSEMBLE
               value: 1=quorate-1.$(POD_NAMESPACE).svc:7201,2=quorate-2.$(POD_NAMESPACE).svc:7201,3=quorate-3.$(POD_NAMESPACE).svc:7201
-            # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
+            # Additional pods find the ensemble through this name.
             - { name: QUORATE_JOIN, value: "quorate-members:7201" }
             - { name: QUORATE_FEED_ADDR, value: "[::]:7501" }
             - { name: QUORATE_TLS_AUTHORITY, value: /etc/quorate/authority.pem }

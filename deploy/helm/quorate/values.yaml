@@ -30,8 +30,7 @@ clusterDomain: cluster.local
 listenHost: "[::]"
 
 members:
-  # The number of members that bootstrap the ensemble: 1, 3, 5 or 7.
-  # The first start needs all of them. See docs/operations/deploying.md#prevent-an-accidental-bootstrap.
+  # The number of members of a new ensemble: 1, 3, 5 or 7. The Job NAME-init creates it once all of them are running.
   initial: 3
   # The number of pods. Defaults to `initial`. Additional pods wait for `quorate member add`.
   # After you scale down, you can keep the volumes of the removed members, because their data is never reused.
@@ -108,7 +107,8 @@ tls:
   # The observers then have no socket.
   only: false
 
-# The identities that have all permissions.
+# The identities that have all permissions. With the built-in CA, the Job NAME-init authenticates as x509:CN=operator. If you
+# omit that identity, the members also accept x509:CN=NAME-init.
 operators: ["x509:CN=operator"]
 
 # The HTTP API and the web console, on port 7601.
@@ -175,11 +175,13 @@ recovery:
   acceptLoss: false
   # Creates a new ensemble from this file on `backup.claimName`.
   backupFile: ""
+  # Restores that file as a test copy, which is unrelated to the original ensemble and has no service registrations.
+  separate: false
   # Creates the ensemble although the data is ahead of the node's clock. Check that clock first.
   trustClock: false
   # Also accepts the keys under "Pod settings" below.
 
-# The pods that create the Secrets, and the pod of `helm test`.
+# The pods that create the Secrets and the ensemble, and the pod of `helm test`.
 jobs:
   resources:
     requests: { cpu: 10m, memory: 32Mi }

@@ -91,6 +91,11 @@ mode, because its files have an owner and its clients may use the socket.
 {{- end -}}
 {{- end }}
 
+{{/* The common name with which the Job NAME-init authenticates under the built-in CA. The members accept it as an operator. */}}
+{{- define "quorate.initOperator" -}}
+{{ has "x509:CN=operator" .Values.operators | ternary "operator" (printf "%s-init" (include "quorate.name" .)) }}
+{{- end }}
+
 {{/* Takes .Values.members or .Values.observers. */}}
 {{- define "quorate.placement" -}}
 {{- range $key, $value := pick . "nodeSelector" "tolerations" "priorityClassName" }}

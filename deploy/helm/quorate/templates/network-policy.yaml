@@ -9,10 +9,12 @@ spec:
     matchLabels: { app.kubernetes.io/name: {{ $name }} }
   policyTypes: [Ingress]
   ingress:
-    # Peer traffic between members.
+    # Peer traffic between members, and the recovery Job's check that they have stopped.
     - from:
         - podSelector:
             matchLabels: { app.kubernetes.io/name: {{ $name }} }
+        - podSelector:
+            matchLabels: { app.kubernetes.io/name: {{ $name }}-recovery }
       ports:
         - port: 7201
     {{- include "quorate.ingress" . | nindent 4 }}

@@ -33,6 +33,9 @@ spec:
             - snapshot
             - restore
             - {{ printf "/backups/%s" .backupFile | quote }}
+            {{- if .separate }}
+            - --separate
+            {{- end }}
             {{- else }}
             - recover
             {{- if .acceptLoss }}

@@ -12,7 +12,7 @@ metadata:
   {{- end }}
 spec:
   serviceName: {{ $name }}-members
-  # The pods listed in QUORATE_ENSEMBLE bootstrap the ensemble. Additional pods wait for `quorate member add`.
+  # The pods listed in QUORATE_ENSEMBLE are the initial members. Additional pods wait for `quorate member add`.
   replicas: {{ include "quorate.replicas" . }}
   # Member ids start at 1, so the pod ordinals do too.
   ordinals:
@@ -67,7 +67,7 @@ spec:
             {{- include "quorate.podNamespace" . | nindent 12 }}
             - name: QUORATE_ENSEMBLE
               value: {{ include "quorate.ensemble" (list $name .Values.members.initial) }}
-            # Keep this set: it stops pods with empty volumes from bootstrapping a new ensemble while a listed pod is down.
+            # Additional pods find the ensemble through this name.
             - { name: QUORATE_JOIN, value: "{{ $name }}-members:7201" }
             - { name: QUORATE_FEED_ADDR, value: "{{ .Values.listenHost }}:7501" }
             {{- with include "quorate.imageListeners" (list . (dict "CLIENT" 7101 "PEER" 7201 "ADMIN" 7301)) }}{{ trim . | nindent 12 }}{{ end }}
@@ -87,7 +87,9 @@ spec:
             {{- end }}
             {{- /* The built-in default is stricter than the same explicit value: it also checks the issuer. */}}
             {{- if not (and $builtIn (eq (join ";" .Values.operators) "x509:CN=operator")) }}
-            - { name: QUORATE_OPERATORS, value: {{ join ";" .Values.operators | quote }} }
+            {{- $operators := .Values.operators }}
+            {{- if $builtIn }}{{ $operators = include "quorate.initOperator" . | printf "x509:CN=%s" | append $operators | uniq }}{{ end }}
+            - { name: QUORATE_OPERATORS, value: {{ join ";" $operators | quote }} }
             {{- end }}
             {{- if and .Values.backup.enabled (not (toJson .Values.extraEnv | contains "QUORATE_BACKUP_CLIENTS")) }}
             - { name: QUORATE_BACKUP_CLIENTS, value: "x509:CN={{ if not $builtIn }}{{ $name }}-{{ end }}backup" }

@@ -3,7 +3,10 @@
 {{- if and (eq .Values.tls.source "authority") .Values.tls.createSecrets }}true{{ end }}
 {{- end }}
 
-{{/* The template of a pod that runs one `quorate` command. Takes (dict root name args), and optionally `account`, `env` and `secret`. */}}
+{{/*
+The template of a pod that runs one `quorate` command. Takes (dict root name args), and optionally `account`, `env`, `secret`
+and `prepare`, the arguments of a command that runs first and reads the Secret.
+*/}}
 {{- define "quorate.commandPod" -}}
 {{- $pod := include "quorate.podValues" (list .root "jobs") | fromYaml }}
 {{- if .account }}
@@ -15,8 +18,17 @@ spec:
   restartPolicy: Never
   {{- include "quorate.pod" $pod | nindent 2 }}
   {{- with include "quorate.placement" .root.Values.members }}{{ fromYaml . | toYaml | nindent 2 }}{{ end }}
-  {{- with $pod.extraInitContainers }}
-  initContainers: {{- toYaml . | nindent 4 }}
+  {{- if or $pod.extraInitContainers .prepare }}
+  initContainers:
+    {{- include "quorate.append" (list $pod.extraInitContainers 4) }}
+  {{- end }}
+  {{- if .prepare }}
+    - name: prepare
+      image: {{ include "quorate.image" .root }}
+      args: {{- toYaml .prepare | nindent 8 }}
+      resources: {{- .root.Values.jobs.resources | default dict | toYaml | nindent 8 }}
+      {{- include "quorate.restricted" $pod | nindent 6 }}
+      volumeMounts: [{ name: tmp, mountPath: /tmp }, { name: certificate, mountPath: /etc/quorate, readOnly: true }]
   {{- end }}
   containers:
     - name: quorate
@@ -61,5 +73,6 @@ kind: RoleBinding
 metadata: {{- toYaml .metadata | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .metadata.name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .root.Release.Namespace }} }
+  {{- /* The default is the binding's namespace, which the plain manifests do not know. */}}
+  - { kind: ServiceAccount, name: {{ .account }}{{ if .metadata.namespace }}, namespace: {{ quote .root.Release.Namespace }}{{ end }} }
 {{- end }}
