@@ -31,8 +31,6 @@ x-listeners: &listeners
 x-member-environment: &member-environment
   <<: *listeners
   QUORATE_ENSEMBLE: 1=quorate-1:7201,2=quorate-2:7201,3=quorate-3:7201
-  # Stops members with empty volumes from bootstrapping a new ensemble while another member is down.
-  QUORATE_JOIN: quorate-1:7201,quorate-2:7201,quorate-3:7201
   QUORATE_INSECURE: "true"
   QUORATE_FEED_ADDR: 0.0.0.0:7501
   QUORATE_ZOOKEEPER_ADDR: 0.0.0.0:2181
@@ -68,6 +66,15 @@ services:
     volumes: ["data-3:/var/lib/quorate"]
     ports: ["127.0.0.1:7103:7101", "127.0.0.1:7603:7601"]
 
+  # Creates the ensemble at the first start. The marker has its own volume, so members that lose their data wait for a restore.
+  init:
+    <<: *server
+    restart: "no"
+    command: [init, --endpoint=http://quorate-1:7101, --wait=2m, --marker=/var/lib/quorate/initialized]
+    healthcheck: { disable: true }
+    volumes: ["init:/var/lib/quorate"]
+    depends_on: [quorate-1, quorate-2, quorate-3]
+
   # An unmodified program, which knows nothing about Quorate.
   web:
     image: nginx:1.28-alpine
@@ -84,6 +91,8 @@ services:
       QUORATE_DEREGISTER_ON_STOP: "true"
     volumes: ["web-sidecar:/var/lib/quorate", "./services:/etc/quorate/services:ro"]
     depends_on:
+      # `up --wait` fails when `init` exits, unless a service depends on it in this way.
+      init: { condition: service_completed_successfully }
       quorate-1: { condition: service_healthy }
       quorate-2: { condition: service_healthy }
       quorate-3: { condition: service_healthy }
@@ -92,4 +101,5 @@ volumes:
   data-1:
   data-2:
   data-3:
+  init:
   web-sidecar:

@@ -5,6 +5,9 @@
 #     --from-file=orders.pem --from-file=orders-key.pem
 #
 # On Kubernetes 1.30 or later, also apply rollout-guard.yaml, so that a rollout does not stop a second member.
+#
+# At the first installation, create the ensemble once the pods are running: `kubectl exec orders-0 -- /orders quorate-init`,
+# where /orders is the service's program. Do not automate that, or a loss of all volumes would lead to an empty ensemble.
 apiVersion: v1
 kind: Service
 metadata:
