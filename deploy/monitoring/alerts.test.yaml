@@ -48,6 +48,24 @@ tests:
                 majority is running and connected.
       - { alertname: QuorateUnavailable, eval_time: 2h30m, exp_alerts: *Unavailable }
 
+  - name: members that all wait with empty disks
+    interval: 1m
+    input_series:
+      - series: quorate_has_leader{job="q", instance="a"}
+        values: 1x4 stale 0x240
+      - series: quorate_voters{job="q", instance="a"}
+        values: 3x4 stale 0x240
+    alert_rule_test:
+      - alertname: QuorateUnavailable
+        eval_time: 7m
+        exp_alerts: &Empty
+          - exp_labels: { severity: critical, job: q }
+            exp_annotations:
+              summary: >-
+                Ensemble q cannot accept writes. Start the members that are down and repair stalled disks, until a
+                majority is running and connected.
+      - { alertname: QuorateUnavailable, eval_time: 2h30m, exp_alerts: *Empty }
+
   - name: a member that no peer reaches, and one that only a single peer cannot reach
     interval: 15s
     input_series:
@@ -598,7 +616,7 @@ tests:
     input_series:
       - series: quorate_warning{job="q", instance="a", kind="client_certificate"}
         values: 1x200
-      - series: quorate_warning{job="q", instance="a", kind="ensemble_list"}
+      - series: quorate_warning{job="q", instance="a", kind="slowness"}
         values: 1x50 0x150
       - series: quorate_warning{job="q", instance="a", kind="disk_space"}
         values: 1x200
