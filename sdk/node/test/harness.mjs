@@ -98,7 +98,7 @@ export class Member {
     const digest = `operator:${createHash('sha1').update(OPERATOR).digest('base64')}`;
     flags.push('--ensemble', peers.map((peer, i) => `${i + 1}=${peer}`).join(), '--super-digest', digest, '--session-timeout-min-ms', '2000');
     const members = peers.map((peer, i) => new Member(addresses.splice(0, 3), ['--id', `${i + 1}`, '--peer-addr', peer, ...flags]));
-    await Promise.all(members.map((member) => member.start()));
+    await Promise.all([...members.map((member) => member.start()), members[0].init()]);
     return members;
   }
 
@@ -122,6 +122,14 @@ export class Member {
       if (child.exitCode !== null) throw new Error(`the member exited:\n${text}`);
       return /^ready/m.test(text);
     });
+  }
+
+  /** Creates the ensemble. An empty member's `start` resolves only afterwards. */
+  async init() {
+    if (!this.flags.includes('--tls-authority')) return this.run('init');
+    await quorate('tls', 'issue', 'operator');
+    const endpoint = this.endpoint.replace('http:', 'https:');
+    return quorate('init', '--endpoint', endpoint, '--tls-ca=ca.pem', '--tls-cert=operator.pem', '--tls-key=operator-key.pem');
   }
 
   /** @param {NodeJS.Signals} signal */

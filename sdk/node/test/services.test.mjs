@@ -216,7 +216,7 @@ test('settings on several pages change together', async (t) => {
 async function startEmpty(t, settings) {
   const { mock } = t.mock.method(settings, 'merge');
   rmSync(member.data, { recursive: true });
-  await member.start();
+  await Promise.all([member.start(), member.init()]);
   await until('the view reads the empty ensemble', () => mock.calls.some((/** @type {any} */ call) => call.arguments[0].size === 0));
 }
 
@@ -265,7 +265,7 @@ test('another ensemble with settings replaces those of every context', async (t)
   await set('application', { db: 'good' });
   await member.stop();
   renameSync(member.data, saved);
-  await member.start();
+  await Promise.all([member.start(), member.init()]);
   await set('restored', { db: 'bad' });
   const settings = await connect(t, member).settings('restored');
   assert.equal(settings.get('db'), 'bad');

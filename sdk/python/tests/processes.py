@@ -54,8 +54,19 @@ class Sidecar:
         command = [os.environ["QUORATE"], "serve", "--id", "1", "--data-dir", "data", "--session-timeout-min-ms", "1000"]
         environment = {"QUORATE_ADVERTISE": "127.0.0.1", "QUORATE_LOG_LEVEL": "warn"}
         arguments = [*command, *addresses, "--ensemble", f"1={self.peer}", *self.flags]
+        is_empty = not (self.directory / "data").exists()
         self.process = subprocess.Popen(arguments, cwd=self.directory, env=environment)
+        if is_empty:
+            self._initialize()
         eventually(self._is_ready)
+
+    def _initialize(self) -> None:
+        if "--tls-authority" in self.flags:
+            cli(self.directory, "tls", "issue", "operator")
+            operator = ["--tls-ca=ca.pem", "--tls-cert=operator.pem", "--tls-key=operator-key.pem"]
+            cli(self.directory, "init", f"--endpoint=https://{self.endpoint}", *operator)
+        else:
+            self.cli("init")
 
     def _is_ready(self) -> bool:
         assert self.process.poll() is None, "the sidecar has exited"
