@@ -24,7 +24,9 @@ pub(crate) struct Hunt {
 }
 
 /// Log messages whose frequency is reported, so that a test notices when the simulation stops exercising something.
-const EVENTS: [&str; 20] = [
+const EVENTS: [&str; 22] = [
+    "all disks return to an earlier state",
+    "disks are lost",
     "moving the pending proposals to a new stream",
     "fault begins fault=AddressMoved",
     "an early handover coincided with a rejected release",

@@ -1,13 +1,13 @@
 //! The bugs that `--inject` can enable, to verify that the simulation finds them.
 
 /// Bugs in the product code, each at a call of `is_injected` or, in the SDK, at a fail point. Each one violates a guarantee.
-pub const IN_THE_PRODUCT: [&str; 45] = [
+pub const IN_THE_PRODUCT: [&str; 48] = [
     "abandon-slow-connections",
     "abandon-slow-moves",
     "acknowledge-before-sync",
     "answer-before-events",
     "apply-twice",
-    "bootstrap-despite-data",
+    "bootstrap-on-silence",
     "close-streams-at-a-rejection",
     "closed-connection-ends-the-session",
     "commit-early",
@@ -38,12 +38,15 @@ pub const IN_THE_PRODUCT: [&str; 45] = [
     "reap-written-parents",
     "recover-without-instances",
     "release-http-locks-on-shutdown",
+    "resume-after-lost-changes",
     "return-to-predecessor",
     "revive-a-forgotten-stream",
     "skip-an-entry-in-an-observer",
     "skip-recovered-locks",
     "trust-an-expired-lease",
     "trust-foreign-members",
+    "trust-one-clock",
+    "trust-the-stored-zxid",
     "vote-before-sync",
     "vote-during-a-read-lease",
     "vouch-without-the-leader",

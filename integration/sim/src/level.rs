@@ -5,7 +5,7 @@ use quorate_tree::{LEVEL_MAX, LEVEL_MIN};
 /// When the ensemble reaches the highest feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Upgrade {
-    AtBootstrap,
+    AtInit,
     DuringFaults,
     Never,
 }
@@ -16,13 +16,13 @@ impl Upgrade {
         match seed % 7 {
             1 | 3 => Self::DuringFaults,
             5 => Self::Never,
-            _ => Self::AtBootstrap,
+            _ => Self::AtInit,
         }
     }
 
     pub(crate) fn initial_level(self) -> u32 {
         match self {
-            Self::AtBootstrap => LEVEL_MAX,
+            Self::AtInit => LEVEL_MAX,
             Self::DuringFaults | Self::Never => LEVEL_MIN,
         }
     }

@@ -29,6 +29,7 @@ mod lease;
 mod level;
 mod links;
 mod liveness;
+mod losses;
 mod members;
 mod memory;
 mod operations;

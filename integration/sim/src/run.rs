@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use quorate_integration::{
     ensemble::Ensemble,
+    eventually::SOON,
     work::{Done, Evictions, Jobs, PartitionOwners, SharedValues, Work},
 };
 use tracing::info;
@@ -14,6 +15,7 @@ use crate::{
     http_locks::HttpLocks,
     lease::FastClients,
     liveness::Liveness,
+    losses,
     machine::{self, Host},
     members::Members,
     memory, operations,
@@ -32,10 +34,15 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     for (host, fast_ppm) in plan.clocks.iter().enumerate() {
         Host(host).set_clock(|clock| clock.fast_ppm = *fast_ppm);
     }
+    let mut members = Members::new(plan);
+    if plan.scenario == Scenario::Losses {
+        // The next two checks assume that a majority of the disks survives.
+        return losses::run(plan, members).await;
+    }
     durability::install();
     proposals::install();
-    let mut members = Members::new(plan);
     members.start_all().await?;
+    members.admin(&[1])?.initialize(SOON).await.context("failed to create the ensemble")?;
     members.all_ready().await.context("the new ensemble did not become ready")?;
 
     match &plan.disaster {

@@ -35,14 +35,17 @@ pub(crate) enum Scenario {
     Links,
     /// A member's address moves between two running processes, or the tree keeps forgetting its proposal stream
     Streams,
+    /// The loss of any disks, also during `init` and membership changes, and the return of all disks to an earlier state
+    Losses,
 }
 
 impl Scenario {
     /// The first ten seeds include every scenario except `Memory`, `Crash`,
-    /// `Disks`, `Handover`, `Slow`, `Links`, `Streams` and `HttpRestart`.
+    /// `Disks`, `Handover`, `Slow`, `Links`, `Streams`, `Losses` and `HttpRestart`.
     pub(crate) fn of(seed: u64) -> Self {
         match seed % 25 {
             10 | 12 if seed % 50 > 25 => Self::Links,
+            24 if seed % 50 > 25 => Self::Losses,
             0 | 5 | 10 => Self::Operations,
             4 | 8 | 12 => Self::Recovery,
             2 | 18 => Self::OneWay,

@@ -58,6 +58,8 @@ async fn run_command(method: Method, dir: &Path, first: &FirstMember) -> Result<
             Some(backup::look(dir).await?.contents.zxid),
             backup::recover(dir, first, ClockPolicy::Check).await?.0.zxid,
         ),
-        Method::Restore => (None, backup::restore(Path::new(BACKUP), dir, first, Purpose::Replace, ClockPolicy::Check).await?.zxid),
+        Method::Restore => {
+            (None, backup::restore(Path::new(BACKUP), dir, first, Purpose::Replace, ClockPolicy::Check).await?.zxid)
+        }
     })
 }

@@ -106,6 +106,20 @@ fn crash_detection_violates_no_guarantee_unless_a_closed_connection_counts_as_an
 
 #[test]
 #[ignore = "second tier: long"]
+fn lost_disks_start_no_ensemble_and_repeat_no_token_unless_a_former_rule_applies() {
+    let correct = simulate(&["--seeds", "4", "--scenario", "losses"]);
+    assert!(correct.status.success(), "{}", text(&correct));
+
+    for (bug, verdict) in
+        [("bootstrap-on-silence", "that no operator has created"), ("trust-the-stored-zxid", " after Some(")]
+    {
+        let injected = simulate(&["--scenario", "losses", "--until-failure", "--seeds", "8", "--inject", bug]);
+        assert!(text(&injected).contains(verdict), "{}", text(&injected));
+    }
+}
+
+#[test]
+#[ignore = "second tier: long"]
 fn http_locks_survive_restarts() {
     let output = simulate(&["--seed", "23", "--scenario", "http-restart"]);
 
@@ -241,6 +255,9 @@ fn injected_bugs_are_found() {
         // These show in only a few runs of one scenario, which 500 seeds of all scenarios can miss.
         match bug {
             "ignore-the-session-lease" => arguments.extend(["--scenario", "http-lock"]),
+            "bootstrap-on-silence" | "resume-after-lost-changes" | "trust-one-clock" | "trust-the-stored-zxid" => {
+                arguments.extend(["--scenario", "losses"])
+            }
             "join-during-the-lease-wait" => arguments.extend(["--scenario", "recovery"]),
             "abandon-slow-moves" | "keep-hung-replication" | "leave-a-slow-link" => {
                 arguments.extend(["--scenario", "links"])

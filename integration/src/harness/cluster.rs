@@ -391,6 +391,10 @@ impl Ensemble for Cluster {
         Duration::from_millis(self.options.election_timeout_ms)
     }
 
+    fn is_new(&self) -> bool {
+        self.members.values().all(|member| member.process.is_none() && !member.log.exists() && !member.data.exists())
+    }
+
     /// Returns as soon as the process has been spawned.
     async fn start(&mut self, id: u8) -> Result<()> {
         let mut command = process::command()?;

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate::Admin;
 
 use crate::{
     admin::{self, Status},
@@ -67,14 +68,27 @@ pub trait Ensemble {
         self.ids().into_iter().map(|id| self.endpoint(id)).collect()
     }
 
-    /// Starts all stopped members.
+    /// Whether no member has had a data directory yet, so that [`Ensemble::start_all`] must create the ensemble.
+    fn is_new(&self) -> bool {
+        false
+    }
+
+    /// Creates the ensemble from running members, as `quorate init` does.
+    async fn initialize(&self) -> Result<()> {
+        let created = Admin::new(self.endpoint(self.ids()[0]))?.initialize(SOON).await?;
+        ensure!(created, "a member already has data");
+        Ok(())
+    }
+
+    /// Starts all stopped members, and creates the ensemble if they are new.
     async fn start_all(&mut self) -> Result<()> {
+        let is_new = self.is_new();
         for id in self.ids() {
             if !self.running().contains(&id) {
                 self.start(id).await?;
             }
         }
-        Ok(())
+        if is_new { self.initialize().await } else { Ok(()) }
     }
 
     /// Kills all running members in quick succession.

@@ -1,4 +1,4 @@
-//! The faults of the scenarios that replace members: membership, recovery and streams.
+//! The faults of the scenarios that replace members: membership, losses, recovery and streams.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use super::{OUTAGES, Plan, TROUBLE_MS, millis, pick};
 use crate::{
     disaster::{Disaster, Method, Remains},
     fault::Kind,
+    level::Upgrade,
 };
 
 /// The successive voters in the membership scenario. A removed member never returns.
@@ -49,6 +50,16 @@ impl Plan {
         for _ in 0..random.u8(..3) {
             self.add(near_the_change(random), random.u8(1..=hosts), pick(&OUTAGES, random), random.u64(1..2_000));
         }
+    }
+
+    /// The scenario draws its faults while it runs, because they depend on which ensemble has survived.
+    pub(super) fn losses(&mut self, random: &mut Rng) {
+        self.upgrade = Upgrade::AtInit;
+        self.members = pick(&[1, 3, 3, 3, 5], random);
+        self.spares = 5 - self.members;
+        self.tick = millis(300..500, random);
+        self.election_timeout = millis(300..800, random);
+        self.rest = millis(150..300, random);
     }
 
     pub(super) fn recovery(&mut self, random: &mut Rng) {

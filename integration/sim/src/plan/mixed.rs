@@ -5,7 +5,7 @@ use std::iter::once;
 use fastrand::Rng;
 use quorate_integration::work::Owners;
 
-use super::{BOOTSTRAP_WAIT, DIRECTIONS, Plan, TROUBLE_MS, another, block, pick};
+use super::{DIRECTIONS, EMPTY_WAIT, Plan, TROUBLE_MS, another, block, pick};
 use crate::fault::{Fault, Kind, Listener};
 
 /// The kinds that the mixed scenario chooses from. The numbers are placeholders.
@@ -92,7 +92,7 @@ impl Plan {
         // Enough time to elect a leader and to commit a write.
         let election = 2 * self.election_ms();
         let at = random.u64(..500) + election;
-        let away = BOOTSTRAP_WAIT.as_millis() as u64 + election + random.u64(..1_000);
+        let away = EMPTY_WAIT.as_millis() as u64 + election + random.u64(..1_000);
         self.add(at - election, lags, Kind::CutOff, election + random.u64(..300));
         match random.bool() {
             true => self.add(at, loses, Kind::EmptyDisk, random.u64(1..500)),

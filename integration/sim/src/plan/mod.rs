@@ -109,8 +109,8 @@ const DIRECTIONS: [Direction; 3] = [Direction::Inbound, Direction::Outbound, Dir
 const TROUBLE_MS: u64 = 2_500;
 const TROUBLE: Duration = Duration::from_millis(TROUBLE_MS);
 
-/// How long a member with an empty disk waits for unresponsive members before it may bootstrap.
-pub(crate) const BOOTSTRAP_WAIT: Duration = Duration::from_millis(2_500);
+/// How long members with empty disks are left alone, to show that they do not start an ensemble.
+pub(crate) const EMPTY_WAIT: Duration = Duration::from_millis(2_500);
 
 /// The session timeout of the clients of the liveness check. It is short because their bounds grow with it.
 pub(crate) const WATCHER_SESSION_TICKS: u32 = 5;
@@ -167,8 +167,10 @@ impl Plan {
             Scenario::Slow => plan.slow(random),
             Scenario::Links => plan.links(random),
             Scenario::Streams => plan.streams(random),
+            Scenario::Losses => plan.losses(random),
         }
-        let drifts = random.bool();
+        // After a return to an earlier state, tokens keep growing only if the clocks are right.
+        let drifts = random.bool() && scenario != Scenario::Losses;
         plan.clocks = (0..plan.clients_host()).map(|_| drift(drifts, random)).collect();
         // All clients share one clock, because they check each other's leases.
         plan.clocks.push(plan.clocks[0]);

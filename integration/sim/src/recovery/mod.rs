@@ -3,7 +3,7 @@
 //!
 //! Besides the checks in [`workload`], it checks that:
 //!
-//! - members with empty disks do not bootstrap while a listed member may hold data;
+//! - members with empty disks do not start an ensemble;
 //! - the successor becomes available with a majority of its members, whatever old members are still running;
 //! - old members that reach a serving successor exit, and refuse to start again;
 //! - the observer follows the successor, and the successor accepts membership changes.
@@ -20,7 +20,7 @@ use crate::{
     disaster::{Disaster, Remains},
     machine::{self, End, Host},
     members::Members,
-    plan::{BOOTSTRAP_WAIT, Plan},
+    plan::{EMPTY_WAIT, Plan},
     poll::poll,
     successor::{self, FIRST},
     trouble::Trouble,
@@ -113,7 +113,7 @@ impl Recovery<'_> {
         Ok(survivors)
     }
 
-    /// Restarts all members but the first with empty disks, and checks that they do not bootstrap a new ensemble.
+    /// Restarts all members but the first with empty disks, and checks that they do not start a new ensemble.
     async fn restart_with_empty_disks(&mut self) -> Result<()> {
         let all = self.members.wanted().to_vec();
         let election_timeout = self.plan.election_timeout;
@@ -125,20 +125,14 @@ impl Recovery<'_> {
                 self.members.set_join(id, &all);
             }
         }
-        if !self.disaster.has_join {
-            // Without `--join`, only an earlier contact with a member that has data prevents a bootstrap.
-            self.start(emptied).await?;
-            sleep(2 * election_timeout).await;
-            emptied.iter().for_each(|id| self.members.end(*id, End::Killed));
-        }
         self.members.end(FIRST, End::Killed);
         self.start(emptied).await?;
-        sleep(BOOTSTRAP_WAIT + 2 * election_timeout).await;
+        sleep(EMPTY_WAIT + 2 * election_timeout).await;
         for &id in emptied {
             let status = self.members.status(id).await?;
             ensure!(
                 !status.ready && status.leader.is_none(),
-                "member {id} bootstrapped a new ensemble with an empty disk while member {FIRST}, which has the data, was down"
+                "member {id} started a new ensemble with an empty disk while member {FIRST}, which has the data, was down"
             );
         }
         Ok(())
