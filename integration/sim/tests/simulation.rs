@@ -105,9 +105,9 @@ fn crash_detection_violates_no_guarantee_unless_a_closed_connection_counts_as_an
 }
 
 #[test]
-#[ignore = "second tier: long"]
+#[ignore = "slow: .ci/slow simulation"]
 fn lost_disks_start_no_ensemble_and_repeat_no_token_unless_a_former_rule_applies() {
-    let correct = simulate(&["--seeds", "4", "--scenario", "losses"]);
+    let correct = simulate(&["--seeds", "12", "--scenario", "losses"]);
     assert!(correct.status.success(), "{}", text(&correct));
 
     for (bug, verdict) in

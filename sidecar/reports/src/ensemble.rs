@@ -162,6 +162,14 @@ fn of_ensembles(
 
 /// Reports that so many data directories are empty that the remaining members can never form a quorum.
 fn of_lost_disks(members: &[&MemberStatus], report: &mut impl FnMut(Severity, String, &str)) {
+    if !members.is_empty() && members.iter().all(|member| member.ensemble_id == Some(0)) {
+        report(
+            Severity::Fault,
+            "the data directories of all members that respond are empty".into(),
+            "for a first installation, run `quorate init`; otherwise start the members that have data, or stop all and run \
+             `quorate snapshot restore`",
+        );
+    }
     let Some(survivor) = members.iter().find(|member| member.ensemble_id.is_some_and(|id| id != 0)) else { return };
     let listed = &survivor.members;
     let is_empty = |id: &u32| members.iter().any(|member| member.id == *id && member.ensemble_id == Some(0));

@@ -192,6 +192,17 @@ mod tests {
         assert_eq!(space.check_room(free_bytes / 4 * 3).unwrap_err().kept_bytes, free_bytes / 2);
     }
 
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn file_system_without_a_size_is_not_full() {
+        let without_size = Path::new("/proc");
+        let space = DiskSpace::new(without_size, u64::MAX);
+
+        assert_eq!(space.measure().unwrap_err().kind(), io::ErrorKind::Unsupported);
+        assert!(space.check_room(u64::MAX).is_ok());
+        assert!(DiskSpace::check_start(&without_size.join("data"), u64::MAX).is_ok());
+    }
+
     #[test]
     fn missing_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();

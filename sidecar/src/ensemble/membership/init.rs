@@ -104,7 +104,7 @@ impl Initializer {
     }
 
     /// Makes this member the only voter of the ensemble `id`, unless a leader or another request has claimed its disk.
-    pub(super) async fn create(&self, id: u64) -> Result<u64, Stopped> {
+    pub(crate) async fn create(&self, id: u64) -> Result<u64, Stopped> {
         let identity = self.identity.clone();
         let raft = self.raft.clone();
         let member = identity.member();

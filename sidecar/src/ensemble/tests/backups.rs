@@ -64,7 +64,7 @@ async fn restored_member_accepts_writes_only_after_a_majority_has_joined() {
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
-async fn empty_members_do_not_bootstrap_while_the_restored_member_restarts() {
+async fn empty_members_wait_while_the_restored_member_restarts() {
     let (_dir, file, mut cluster) = backed_up().await;
     restore(&cluster, &file).await.unwrap();
     // Simulate a starting member, which accepts connections but does not respond yet.
@@ -105,12 +105,10 @@ async fn disk_bound_to_an_ensemble_does_not_join_another_after_a_restart() {
 /// The restored log starts with an entry id that no other ensemble has.
 #[quorate_testkit::test(worker_threads = 2)]
 #[ignore = "second tier: long"]
-async fn restored_member_does_not_follow_a_separately_bootstrapped_ensemble() {
+async fn restored_member_does_not_follow_a_separately_created_ensemble() {
     let (_dir, file, mut cluster) = backed_up().await;
     restore(&cluster, &file).await.unwrap();
-    cluster.start(2).await;
-    cluster.start(3).await;
-    cluster.ready().await;
+    cluster.start_only(&[2, 3]).await;
 
     cluster.start(1).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -154,6 +152,27 @@ async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
 
     assert_ne!(one.ensemble_id, other.ensemble_id);
     assert!(other.zxid >= one.zxid + (1 << 20));
+}
+
+#[quorate_testkit::test(worker_threads = 2)]
+async fn restore_next_to_a_quorum_of_the_old_members_must_be_separate() {
+    let mut original = Cluster::started(3).await;
+    let (_dir, file) = back_up(&original).await;
+    let copy = Cluster::new(1);
+    let first = FirstMember { member: MemberId(1), peers: copy.peers.clone() };
+    let original_id = original.member(1).status().ensemble_id;
+    original.kill(3).await;
+
+    let refused = restore(&copy, &file).await.unwrap_err().to_string();
+    assert!(refused.contains("--separate"), "{refused}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let separate = backup::restore(&file, dir.path(), &first, Purpose::Separate, ClockPolicy::Check).await.unwrap();
+    assert_ne!(separate.ensemble_id >> 32, original_id >> 32, "the copy could supersede the original");
+
+    original.kill(2).await;
+    assert_eq!(restore(&copy, &file).await.unwrap().ensemble_id >> 32, original_id >> 32);
+    original.stop().await;
 }
 
 #[quorate_testkit::test(worker_threads = 2)]

@@ -178,7 +178,8 @@ async fn forged_history_or_digest_does_not_stop_a_member() {
     // The target records the mark after its replica shows it, but before it applies a later entry.
     cluster.member(target).open_session(40_000).await;
     for member in [leader, other] {
-        let zxid = crate::replica::DIGEST_MARK_EVERY;
+        let applied = cluster.member(target).replica.read(Tree::zxid).0;
+        let zxid = applied - applied % crate::replica::DIGEST_MARK_EVERY;
         let mark = peer::DigestMark { zxid, digest: 7, known: true };
         let call = cluster.member(member).link(target).request(mark, 0);
         let answer = caller.compare_digest(call).await.unwrap().into_inner();

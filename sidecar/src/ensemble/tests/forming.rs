@@ -1,4 +1,4 @@
-//! Bootstrapping an ensemble, and basic replication.
+//! Forming an ensemble, and basic replication.
 
 use std::{collections::HashSet, fmt::Write as _, fs};
 
@@ -64,11 +64,9 @@ async fn new_ensemble_starts_at_the_configured_feature_level_or_the_lowest_that_
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
-async fn majority_bootstraps_at_the_highest_level_and_the_last_member_joins_later() {
+async fn majority_serves_at_the_highest_level_and_the_last_member_joins_later() {
     let mut cluster = Cluster::new(3);
-    cluster.start(2).await;
-    cluster.start(3).await;
-    cluster.ready().await;
+    cluster.start_only(&[2, 3]).await;
     assert_eq!(cluster.member(2).replica.read(Tree::level), LEVEL_MAX);
     let session = cluster.member(2).open_session(10_000).await;
     cluster.member(2).write(session, create("/before")).await;

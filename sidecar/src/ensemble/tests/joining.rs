@@ -128,9 +128,7 @@ async fn returning_disk_is_registered_and_promoted_again() {
 #[quorate_testkit::test(worker_threads = 2)]
 async fn empty_member_with_a_mismatched_address_is_rejected_on_both_sides() {
     let mut cluster = Cluster::new(3);
-    cluster.start(1).await;
-    cluster.start(2).await;
-    cluster.ready().await;
+    cluster.start_only(&[1, 2]).await;
     let mut other_list = cluster.peers.clone();
     other_list.insert(MemberId(3), "elsewhere:1".into());
 
@@ -150,11 +148,9 @@ async fn empty_member_with_a_mismatched_address_is_rejected_on_both_sides() {
 
 /// The first start has an empty disk, and the later ones have data.
 #[quorate_testkit::test(worker_threads = 2)]
-async fn configured_member_list_is_only_a_seed_after_bootstrap() {
+async fn configured_member_list_is_only_a_seed_once_the_ensemble_exists() {
     let mut cluster = Cluster::new(3);
-    cluster.start(1).await;
-    cluster.start(2).await;
-    cluster.ready().await;
+    cluster.start_only(&[1, 2]).await;
     let mut other_list = cluster.peers.clone();
     other_list.insert(MemberId(1), "127.0.0.1:1".into());
     let mut longer = cluster.peers.clone();
@@ -180,7 +176,7 @@ async fn disk_of_another_ensemble_is_rejected_while_the_others_serve() {
     for member in 1..=3 {
         cluster.kill(member).await;
     }
-    // Bootstrap another ensemble at the same addresses.
+    // Create another ensemble at the same addresses.
     foreign.start_all().await;
     for member in 1..=3 {
         foreign.kill(member).await;

@@ -25,10 +25,12 @@ fn look_up(record: &Mutex<Option<SocketAddr>>) -> io::Result<Vec<SocketAddr>> {
 #[quorate_testkit::test]
 async fn member_is_dismissed_only_by_a_successor_that_dns_leads_to() {
     static RECORD: Mutex<Option<SocketAddr>> = Mutex::new(None);
-    let original = Cluster::started(1).await;
+    let mut original = Cluster::started(1).await;
     let (_dir, file) = back_up(&original).await;
     let mut copy = Cluster::new(1);
+    original.kill(1).await;
     restore(&copy, &file).await.unwrap();
+    original.start_all().await;
     copy.start_all().await;
     let address: SocketAddr = copy.peers[&MemberId(1)].parse().unwrap();
     let name = format!("member.test:{}", address.port());

@@ -31,6 +31,7 @@ use crate::{
 };
 
 mod backups;
+mod cold_start;
 mod conformance;
 mod disk_space;
 mod divergence;
@@ -40,6 +41,7 @@ mod forged;
 mod forming;
 mod held_disk;
 mod hung_connections;
+mod init;
 mod joining;
 mod last_known_addresses;
 mod links;
@@ -148,6 +150,15 @@ impl Cluster {
     /// Returns whether this has created the ensemble.
     async fn initialize(&self, member: u8) -> bool {
         timeout(PATIENCE, self.member(member).ensemble.initialize_when_possible()).await.unwrap().unwrap()
+    }
+
+    /// Creates an ensemble from these members, as if the others had failed directly after `quorate init`.
+    async fn start_only(&mut self, members: &[u8]) {
+        for member in members {
+            self.start(*member).await;
+        }
+        self.member(members[0]).ensemble.voter().unwrap().initializer.create(rand::random()).await.unwrap();
+        self.ready().await;
     }
 
     async fn start(&mut self, member: u8) {

@@ -16,6 +16,18 @@ fn open(path: &Path) -> Result<DataDir, DataDirError> {
     DataDir::open(path, MEMBER, false, None)
 }
 
+/// On NFS, an exclusive lock fails on a descriptor that is only open for reading.
+#[test]
+fn exclusive_lock_has_a_writable_descriptor_and_excludes_readers() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(DirLock::take(dir.path()).unwrap());
+
+    let lock = DirLock::take_existing(dir.path(), LockMode::Exclusive).unwrap().unwrap();
+
+    assert!(rustix::fs::fcntl_getfl(&lock.file.0).unwrap().contains(rustix::fs::OFlags::RDWR));
+    assert!(matches!(DirLock::take_existing(dir.path(), LockMode::Shared), Err(DataDirError::InUse { .. })));
+}
+
 #[test]
 fn missing_directory_is_created_with_a_random_disk_id() {
     let dir = tempfile::tempdir().unwrap();

@@ -3,6 +3,7 @@
 mod access;
 mod access_policy;
 mod beginnings;
+mod clock;
 mod conditional;
 mod config_node;
 mod driver;
