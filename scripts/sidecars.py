@@ -59,12 +59,14 @@ def wait(condition):
     eventually("the sidecars", condition, within=120, interval=0.02)
 
 
-def start_members(stack, cores, *flags):
-    """The leader comes first."""
+def start_members(stack, cores, *flags, tls=()):
+    """The leader comes first. With TLS, `tls` has the client flags of an operator."""
     members = [Sidecar() for _ in range(3)]
     ensemble = ",".join(f"{id}={member.peer}" for id, member in enumerate(members, 1))
     for id, member in enumerate(members, 1):
         member.start(stack, cores, "--id", id, "--ensemble", ensemble, *flags)
+    endpoint = f"--endpoint={'https' if tls else 'http'}://{members[0].client}"
+    subprocess.run([ARGS.quorate, "init", endpoint, *tls], stdout=subprocess.DEVNULL, check=True)
     return sorted(members, key=lambda member: member.ready().status()["role"] != "leader")
 
 

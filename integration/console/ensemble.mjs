@@ -87,6 +87,7 @@ export class Ensemble {
       };
       return this.spawn('serve', ...Object.entries(flags).map(([name, value]) => `--${name}=${value}`));
     });
+    await this.run('init');
     // The first member learns of the second's readiness only at its next poll.
     await eventually(async () => {
       const overview = await this.api('overview');
@@ -124,7 +125,7 @@ export class Ensemble {
       QUORATE_TLS_CERT: file('operator.pem'),
       QUORATE_TLS_KEY: file('operator-key.pem'),
     };
-    await eventually(() => this.run('upgrade', 'finish').catch((error) => assert.fail(`${error}\n${member.output}`)));
+    await this.run('init').catch((error) => assert.fail(`${error}\n${member.output}`));
     return member;
   }
 

@@ -67,9 +67,9 @@ class Hosts:
             # Linux shares the CPU among sessions, so a client that is starting does not delay the router or a server.
             return subprocess.Popen([*enter(host), *command], env=ENV | env, stdout=stdout, stderr=stderr, start_new_session=True)
 
-    def examine(self, command: list[str], env: dict[str, str]) -> str:
+    def examine(self, command: list[str], env: dict[str, str], within: int = 20) -> str:
         """Returns the output of a command on the operator's host, even if it fails."""
-        command = [*enter(OPERATOR), "timeout", "20", *command]
+        command = [*enter(OPERATOR), "timeout", str(within), *command]
         result = subprocess.run(command, env=ENV | env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True)
         return result.stdout
 

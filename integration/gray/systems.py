@@ -37,6 +37,10 @@ class System(ABC):
     @abstractmethod
     def server_command(self, host: str) -> list[str]: ...
 
+    def initialize(self, within: int) -> None:
+        """Creates the ensemble, if the servers do not do so automatically. After a failure, there is no leader."""
+        return
+
     @abstractmethod
     def start_clients(self) -> None: ...
 
@@ -92,6 +96,9 @@ class Quorate(System):
             ]
         return [QUORATE, "serve", *common, *flags]
 
+    def initialize(self, within: int) -> None:
+        (self.hosts.logs / "init.log").write_text(self._command("init", f"--wait={within}s", within=within + 5))
+
     def start_clients(self) -> None:
         Path("/run/policy.toml").write_text('mode = "off"\nlocal = { who = ["local"], write = ["/"] }\n')
         if "policy applied" not in (applied := self._command("access", "apply", "/run/policy.toml")):
@@ -130,8 +137,8 @@ class Quorate(System):
     def check(self) -> str:
         return self._command("check")
 
-    def _command(self, *arguments: str) -> str:
-        return self.hosts.examine([QUORATE, "--endpoint", self.hosts.each_member("https://{ip}:7101"), *arguments], TLS_ENV)
+    def _command(self, *arguments: str, within: int = 20) -> str:
+        return self.hosts.examine([QUORATE, "--endpoint", self.hosts.each_member("https://{ip}:7101"), *arguments], TLS_ENV, within)
 
 
 class Etcd(System):

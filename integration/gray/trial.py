@@ -64,7 +64,9 @@ def start(ensemble: Ensemble) -> str | None:
     """Starts the servers and clients. Returns the problem if they do not become ready."""
     hosts = ensemble.hosts
     ensemble.start(*ensemble.system.server_hosts)
-    if not poll(ensemble.system.leader, STARTUP_SECONDS):
+    deadline = time.monotonic() + STARTUP_SECONDS
+    ensemble.system.initialize(STARTUP_SECONDS)
+    if not poll(ensemble.system.leader, deadline - time.monotonic()):
         return f"no leader in {STARTUP_SECONDS} s"
     ensemble.system.start_clients()
     if not poll(lambda: not hosts.without_lock(), STARTUP_SECONDS):

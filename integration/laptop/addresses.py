@@ -33,6 +33,8 @@ def sidecar(host: str) -> Iterator[None]:
     """Runs a member that is not for development, with its peer and client ports on `host`."""
     flags = f"--id 1 --ensemble 1={host}:7201 --peer-addr {host}:7201 --client-addr {host}:7101 --data-dir data-{host} --insecure"
     with running("quorate", "serve", *flags.split(), "--http-addr", "127.0.0.1:7601", "--services-dir", "services"):
+        init = f"init --endpoint {host}:7101 --marker initialized-{host}"
+        subprocess.run([DIRECTORY / "quorate", *init.split()], cwd=DIRECTORY, check=True)
         wait_until_ready(7301)
         yield
 

@@ -302,7 +302,11 @@ class Matrix:
         else:
             environment["QUORATE_ENDPOINT"] = f"http://127.0.0.1:{PORT_BASE + 1}"
         command = [*(command or [TARGET / "debug/application"]), *steps.split()]
-        code, output = run(command, environment | variables, self.directory)
+        with contextlib.ExitStack() as stack:
+            if "embedded" in self.features:
+                endpoint = f"--endpoint=127.0.0.1:{PORT_BASE + 92}"
+                stack.enter_context(Process(self.directory / "init.log", self.quorate, "init", endpoint, "--wait=60s", env={}))
+            code, output = run(command, environment | variables, self.directory)
         holds = code != 0 and error in output if error else code == 0 and "finished" in output
         self.report((claim or steps) + (f" fails with {error}" if error else ""), holds, output)
         return name

@@ -83,6 +83,12 @@ func startSidecar(address string, flags ...string) *server {
 		args = append(args, "--http-addr", address)
 	}
 	s := start(address, *quorateBinary, append(args, flags...)...)
+	if slices.Contains(flags, "--ensemble") {
+		endpoint := s.process.Args[slices.Index(s.process.Args, "--client-addr")+1]
+		command := exec.Command(*quorateBinary, "init", "--endpoint", endpoint)
+		command.Env, command.Stderr = s.process.Env, os.Stderr
+		check(command.Run())
+	}
 	eventually("Quorate to be ready", func() bool { return admin.try("GET", "/readyz", nil, nil) == nil })
 	return s
 }

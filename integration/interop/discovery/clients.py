@@ -102,6 +102,7 @@ class Clients(contextlib.ExitStack):
         flags = [f"--{name}-addr=127.0.0.1:{port}" for name, port in ports.items()]
         peer = f"127.0.0.1:{free_port()}"
         self.start("quorate", self.binary, "serve", "--id=1", "--data-dir=data", f"--ensemble=1={peer}", f"--peer-addr={peer}", *flags)
+        subprocess.run([self.binary, "init", f"--endpoint=127.0.0.1:{self.grpc}"], env={}, check=True)
         expect("the sidecar", lambda: {fetch(self.http, "/v1/status/leader")}, {json.dumps(peer)})
 
     def dig(self, port: int = 0) -> Probe:
