@@ -61,6 +61,7 @@ async fn member_with_tls() -> anyhow::Result<()> {
     settings.tls.authority = Some(authority);
     settings.tls.client_auth = quorate_sidecar::ClientAuth::Optional;
     let member = Sidecar::start(settings).await?;
+    member.initialize().await?;
 
     let client = Client::builder(format!("https://{client}")).tls(quorate::Tls::new().ca(ca)).connect().await?;
     client.create("/secured").await?;

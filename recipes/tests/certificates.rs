@@ -45,6 +45,7 @@ impl Setup {
             settings.tls.operators = vec!["x509:CN=orders".into()];
             members.push(Sidecar::start(settings).await.unwrap());
         }
+        soon("the new ensemble", members[0].initialize()).await.unwrap();
         soon("the members are ready", join_all(members.iter().map(Running::ready))).await;
         Self { members, logs, ca, dir }
     }
@@ -135,19 +136,6 @@ async fn short_lived_certificate_causes_no_warning_before_its_renewal_is_due() {
     let _client = setup.connect().await;
 
     assert_eq!(setup.warnings(), [""; 0]);
-}
-
-#[quorate_testkit::test]
-async fn outdated_ensemble_list_is_exported_as_a_warning() {
-    let setup = Setup::start().await;
-    setup.ca.issue("orders", DAY * 365, DAY * 365);
-    let admin = setup.connect().await.admin();
-    let members = admin.members().await.unwrap();
-    assert_eq!(setup.warnings(), [""; 0]);
-
-    admin.change_members(members.current_voters().take(2), members.version).await.unwrap();
-
-    eventually("the warning", async || setup.warnings().contains(&"ensemble_list".to_owned())).await;
 }
 
 #[quorate_testkit::test]

@@ -6,7 +6,7 @@ use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use quorate::{AccessMode, Acl, Admin, Client, Error, Permissions, SessionState};
 use quorate_proto::v1::{
-    self as proto, Refusal, reply::Result as ReplyResult, request::Op, server_item::Item,
+    self as proto, Refusal, admin_client::AdminClient, reply::Result as ReplyResult, request::Op, server_item::Item,
     session_client::SessionClient, transaction_op,
 };
 use quorate_sidecar::testing::TestEnsemble;
@@ -187,10 +187,11 @@ async fn denial_says_whether_the_policy_or_an_acl_lacks_which_permission() {
 }
 
 /// Each admin call, and whether every client that can open a session may make it.
-const CALLS: [(&str, bool); 17] = [
+const CALLS: [(&str, bool); 18] = [
     ("Status", true),
     // It returns only the nodes that the caller may read.
     ("ListEphemerals", true),
+    ("Initialize", false),
     ("ListObservers", false),
     ("ListSessions", false),
     ("ExpireSession", false),
@@ -227,6 +228,13 @@ async fn client_without_grants_can_only_get_status_and_list_readable_ephemerals(
     for (name, is_open) in CALLS {
         let outcome = match name {
             "Status" => admin.status().await.map(drop),
+            // The SDK does not send this request to a member that has data.
+            "Initialize" => {
+                let mut client = AdminClient::connect(ensemble.endpoint(1)).await.unwrap();
+                let denied = client.initialize(proto::InitializeRequest { ensemble_id: 1 }).await.unwrap_err();
+                assert_eq!(denied.code(), tonic::Code::PermissionDenied, "{denied}");
+                continue;
+            }
             "ListSessions" => admin.sessions().await.map(drop),
             "ListEphemerals" => admin.ephemerals(Default::default()).await.map(|nodes| assert!(nodes.is_empty())),
             "ListObservers" => admin.observers().await.map(drop),

@@ -153,6 +153,16 @@ impl Process {
         found.unwrap_or_else(|| panic!("no `{beginning}` on stderr: {:#?}, {:#?}", self.err.seen, self.out.now()))
     }
 
+    /// Like [`Self::err`], but also finds a line that an earlier wait has passed.
+    #[track_caller]
+    pub fn printed(&mut self, beginning: &str) -> String {
+        let earlier = self.err.seen.iter().find_map(|line| line.trim_end_matches('\n').strip_prefix(beginning));
+        match earlier {
+            Some(found) => found.to_owned(),
+            None => self.err(beginning),
+        }
+    }
+
     /// Waits for a log line that contains `event`.
     #[track_caller]
     pub fn logged(&mut self, event: &str) {

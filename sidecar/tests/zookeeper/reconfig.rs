@@ -23,6 +23,7 @@ impl Member {
     /// Starts a single-member ensemble.
     async fn first() -> Self {
         let first = Self::start(1, None).await;
+        first.running.initialize().await.unwrap();
         first.ready().await;
         first
     }

@@ -52,6 +52,7 @@ impl Machine {
         settings.listeners.client_addr = Some(Address::loopback(self.ports[0]));
         settings.listeners.admin_addr = None;
         let server = Sidecar::start(settings).await.unwrap();
+        server.initialize().await.unwrap();
         server.ready().await;
         server
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use axum::routing::post;
-use quorate::Client;
+use quorate::{Admin, Client, Tls};
 use quorate_recipes::{Discovery, Mutex, discovery::RoundRobin};
 use quorate_sidecar::{Address, MemberId, Settings, Sidecar, Voters, testing::free_port};
 use quorate_starter::{Hold, Locks, Problem, Result, Service};
@@ -64,10 +64,15 @@ impl Replicas {
 
     async fn start(&self) -> [Process; 3] {
         let replicas = [0, 1, 2].map(|index| self.spawn(index));
+        self.initialize().await;
         for replica in &replicas {
             serving(replica).await;
         }
         replicas
+    }
+
+    async fn initialize(&self) {
+        assert!(Admin::new(self.endpoints()).unwrap().initialize(PATIENCE).await.unwrap());
     }
 
     fn members(&self) -> impl Iterator<Item = (u32, String)> {
@@ -178,6 +183,7 @@ async fn host_name_selects_the_member_and_its_fatal_error_has_the_servers_exit_c
 async fn replicas_with_members_keep_their_guarantees_through_restarts_and_faults() {
     let group = Replicas::new();
     let mut replicas = [0, 1, 2, 3].map(|index| group.spawn(index));
+    group.initialize().await;
     for replica in &replicas {
         serving(replica).await;
     }
@@ -240,6 +246,7 @@ async fn move_to_separate_members_loses_no_lock_and_lets_replicas_restart() {
     // Six members can stall a busy machine for longer than the default.
     let group = Replicas { session_timeout: "30s", ..Replicas::new() };
     let mut replicas = [0, 1, 2].map(|index| group.spawn(index));
+    group.initialize().await;
     let admin =
         Client::builder(group.endpoints()).follow_members(true).session_timeout(PATIENCE).connect_within(PATIENCE);
     let admin = admin.connect().await.unwrap();
@@ -325,6 +332,7 @@ async fn failed_migration_is_retried_without_a_change_of_the_settings() {
     install();
     let variables = [("VARIANT", "journal-migration"), ("CHILD_PROGRAM", program.to_str().unwrap())];
     let replica = group.spawn_with(0, &group.endpoints(), &variables);
+    group.initialize().await;
     assert!(replica.logged("its member keeps running").await.contains("migration schema failed"));
     assert_eq!(replica.probe("/member/readyz").await, 200);
 
@@ -343,7 +351,8 @@ async fn replica_that_waits_for_a_bootstrap_is_not_ready() {
     let group = Replicas::new();
     let replica = group.spawn(0);
 
-    assert!(replica.logged("embedded member is not ready").await.contains("start all listed replicas"));
+    let warning = replica.logged("embedded member is not ready").await;
+    assert!(warning.contains("start all listed replicas") && warning.contains("`quorate-init`"), "{warning}");
 
     assert_eq!((replica.probe("/readyz").await, replica.probe("/livez").await), (503, 200));
 }
@@ -414,6 +423,11 @@ async fn own_member_sees_the_certificate_of_the_service_and_can_reject_plaintext
         fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
     }
     let at = directory.path().display();
+    let initialize = async |port: u16| {
+        let file = |name| directory.path().join(name);
+        let tls = Tls::new().ca(file("ca")).certificate(file("member"), file("member-key"));
+        assert!(Admin::new(format!("https://localhost:{port}")).unwrap().tls(tls).initialize(PATIENCE).await.unwrap());
+    };
 
     for (tls, is_tls_only) in [
         (format!("tls-authority: {at}/authority"), false),
@@ -427,25 +441,29 @@ async fn own_member_sees_the_certificate_of_the_service_and_can_reject_plaintext
             free_port(),
         );
         let replica = Process::spawn("", &file, &[]);
+        initialize(client.port()).await;
 
         assert_eq!(replica.post("/identity", "").await, "x509:CN=orders", "{tls}");
         let log = replica.log();
         // The last one reports a paused or overloaded host.
-        let expected = ["only one voter", "consume", "this server is slowed down"];
+        let expected =
+            ["only one voter", "waiting with an empty data directory", "consume", "this server is slowed down"];
         let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
         let warnings: Vec<_> = log.lines().filter(|line| line.contains("WARN") && !is_expected(line)).collect();
         assert_eq!(warnings, [""; 0], "{tls}");
-        let plaintext = quorate::Admin::new(format!("http://{client}")).unwrap().status().await;
+        let plaintext = Admin::new(format!("http://{client}")).unwrap().status().await;
         let expected = if is_tls_only { "requires TLS" } else { "authentication required" };
         assert!(plaintext.as_ref().is_err_and(|error| error.to_string().contains(expected)), "{tls}: {plaintext:?}");
     }
 
     // Without a certificate, the private socket is the service's credential.
+    let port = free_port();
     let file = format!(
-        "quorate.member: {{ ensemble: '1=localhost:{}', id: 1, client-addr: '127.0.0.1:{}', data-dir: data, \
+        "quorate.member: {{ ensemble: '1=localhost:{}', id: 1, client-addr: '127.0.0.1:{port}', data-dir: data, \
          tls-authority: {at}/authority }}",
         free_port(),
-        free_port(),
     );
-    serving(&Process::spawn("", &file, &[])).await;
+    let replica = Process::spawn("", &file, &[]);
+    initialize(port).await;
+    serving(&replica).await;
 }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
+    init::initialize_with_tls,
     process::{Finished, Process, eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
     timeouts,
@@ -55,7 +56,7 @@ impl Teams {
         serve.arg("--services-dir").arg(services);
         serve.args(["--client-addr", &client, "--admin-addr", &admin, "--http-addr", &http, "--tls-authority"]);
         let mut member = start(serve.arg(dir.path().join("authority.pem")));
-        member.err("ready");
+        initialize_with_tls(&mut member, dir.path());
         let teams = Self { _member: member, dir, client, admin, http };
         teams.apply(POLICY);
         for name in ["zebra", "heron", "oncall"] {

@@ -6,6 +6,7 @@ use quorate_testkit::silent::Silent;
 use tempfile::TempDir;
 
 use crate::{
+    init::{initialize, initialize_with_tls},
     process::{free_port, quorate, run, start},
     timeouts,
 };
@@ -64,7 +65,7 @@ async fn commands_and_new_servers_use_the_address_that_responds() {
          --feed-addr 127.0.0.200:{feed} --zookeeper-addr 127.0.0.200:{zookeeper}"
     );
     let mut member = start(&mut name.serve("1", &flags));
-    member.err("ready");
+    initialize(&mut member);
 
     // A command that waited for a stale address would take an hour.
     for command in ["ls /", "status", "check", "member list", "session list", "upgrade finish"] {
@@ -97,7 +98,7 @@ async fn certificates_are_fetched_from_the_address_that_responds() {
         "--id 1 --ensemble 1={peer} --peer-addr {peer} --client-addr 127.0.0.200:{client} --tls-authority authority.pem"
     );
     let mut member = start(&mut name.serve("1", &flags));
-    member.err("ready");
+    initialize_with_tls(&mut member, name.dir.path());
 
     name.succeeds(&format!("tls show https://members.test:{client}"));
 }

@@ -68,7 +68,8 @@ impl Setup {
     }
 }
 
-const RESTORE: &str = "restore - --data-dir data --id 1 --ensemble 1=127.0.0.1:7201";
+/// A restore that reads from a running member can only be a test copy.
+const RESTORE: &str = "restore - --separate --data-dir data --id 1 --ensemble 1=127.0.0.1:7201";
 
 #[test]
 fn a_backup_passes_through_pipes_without_touching_the_disk() {
@@ -126,8 +127,9 @@ fn the_pipe_in_the_manual_keeps_the_previous_backup_if_save_fails() {
 fn a_clock_that_is_behind_the_data_must_be_confirmed() {
     use quorate_testkit::peers;
 
-    let setup = Setup::new();
+    let mut setup = Setup::new();
     assert_eq!(run(&mut setup.snapshot("save file")).code, Some(0));
+    setup.ensemble.kill(1);
     let late = |line: &str| {
         let mut command = quorate(line.split(' '));
         command.current_dir(setup.dir.path());
@@ -148,7 +150,7 @@ fn a_clock_that_is_behind_the_data_must_be_confirmed() {
     let recover = format!("recover --accept-loss {member}");
     let recovered = run(quorate(recover.split(' ')).current_dir(setup.dir.path()));
     assert!(recovered.code == Some(0) && recovered.err.is_empty(), "the right clock needs no flag: {recovered:?}");
-    late(&recover).refused(1, "behind the fencing tokens of the previous restore");
+    late(&recover).refused(1, "behind the fencing tokens in the data");
     let recovered = late(&format!("{recover} --trust-clock"));
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
 }

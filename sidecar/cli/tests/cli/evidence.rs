@@ -12,6 +12,7 @@ use quorate_testkit::lock_id;
 use serde_json::{Value, json};
 
 use crate::{
+    init::{initialize, initialize_with_tls},
     members::Members,
     process::{eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
@@ -77,7 +78,7 @@ fn http_losses_are_logged_and_retired_services_are_summarized_and_pruned() {
     let [client, admin, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let listeners: [&str; 6] = ["--client-addr", &client, "--admin-addr", &admin, "--http-addr", &http];
     let mut member = start(serve_alone(dir.path()).arg(SHORT_TTL).args(listeners));
-    member.err("ready");
+    initialize(&mut member);
     let command = |line: &str| run(quorate(line.split(' ')).args(["--endpoint", &format!("http://{client}")]));
 
     let holder = json!({ "name": "billing", "host": "web-7" });
@@ -144,7 +145,7 @@ async fn the_server_names_and_counts_holders_that_are_evicted_or_expired() {
     let dir = tempfile::tempdir().unwrap();
     let [client, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let mut member = start(serve_alone(dir.path()).args(["--client-addr", &client, "--admin-addr", &admin]));
-    member.err("ready");
+    initialize(&mut member);
     let endpoint = format!("http://{client}");
     let command = |line: String| run(quorate(line.split(' ')).args(["--endpoint", &endpoint])).code;
     let client = timeouts::client([&endpoint]).connect().await.unwrap();
@@ -177,7 +178,7 @@ fn an_http_holder_is_still_named_after_its_sidecar_has_restarted() {
     let http = format!("127.0.0.1:{}", free_port());
     let mut serve = serve_alone(dir.path());
     let mut member = start(serve.args(["--http-addr", &http, SHORT_TTL]));
-    member.err("ready");
+    initialize(&mut member);
     let holder = json!({ "name": "billing", "host": "web-7" });
     post(
         &http,
@@ -209,7 +210,7 @@ fn certificates_and_the_observer_of_a_client_are_named() {
     let mut serve = serve_alone(&dir.path().join("1"));
     serve.args(["--client-addr", &client, "--admin-addr=127.0.0.1:0", "--feed-addr", &feed, "--tls-authority"]);
     let mut member = start(serve.arg(dir.path().join("authority.pem")));
-    member.err("ready");
+    initialize_with_tls(&mut member, dir.path());
     let flags = format!("--join {feed} --data-dir 2 --client-addr {local} --admin-addr 127.0.0.1:0 {}", tls("edge"));
     let mut observer = start(&mut here(&format!("serve {flags}")));
     observer.err("ready");

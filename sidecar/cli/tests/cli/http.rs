@@ -21,6 +21,7 @@ use quorate_tls::authority::{Authority, Request};
 use serde_json::{Value, json};
 
 use crate::{
+    init::{initialize, initialize_with_tls},
     process::{eventually_blocking, free_port, quorate, run, start},
     timeouts,
 };
@@ -49,7 +50,7 @@ fn the_http_port_authenticates_by_certificate_or_token() {
     let client = member.err("client door: ");
     let admin = member.err("admin door: https://");
     let address = member.err("http door: https://");
-    member.err("ready");
+    initialize_with_tls(&mut member, dir.path());
     let endpoint = format!("https://{}", client.split(' ').next().unwrap());
     let operator = ["--endpoint", &endpoint, "--tls-ca=ca.pem", "--tls-cert=ops.pem", "--tls-key=ops.pem"];
     let token = run(quorate(["access", "token", "web"]).args(operator).current_dir(&dir));
@@ -104,7 +105,7 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     let mut member =
         start(&mut serve(dir.path(), &["--http-addr", &address, "--audit=access", "--audit-file=audit.log"]));
     let endpoint = format!("http://{}", member.err("client door: ").split(' ').next().unwrap());
-    member.err("ready");
+    initialize(&mut member);
     let post = async |route: &str, body| {
         admin::post(address.parse().unwrap(), &format!("/api/v1/{route}"), &body).await.unwrap().1
     };
@@ -187,7 +188,7 @@ fn consul_registrations_are_audited_only_if_they_end_maintenance_mode() {
     let address = format!("127.0.0.1:{}", free_port());
     let flags = ["--http-addr", &address, "--audit=access", "--audit-file=audit.log"];
     let mut member = start(&mut serve(dir.path(), &flags));
-    member.err("ready");
+    initialize(&mut member);
     let put = |route: &str, body: &str| {
         let mut stream = TcpStream::connect(&address).unwrap();
         let head =
@@ -220,7 +221,7 @@ fn denied_dns_queries_are_logged_once() {
     let dns = format!("127.0.0.1:{}", free_port());
     let mut member = start(&mut serve(dir.path(), &["--http-addr=127.0.0.1:0", "--dns-addr", &dns]));
     let endpoint = format!("http://{}", member.err("client door: ").split(' ').next().unwrap());
-    member.err("ready");
+    initialize(&mut member);
     fs::write(dir.path().join("policy"), "mode = 'on'\n[operators]\nwho = ['local']\nensemble = ['access']").unwrap();
     let applied = run(quorate(["access", "apply", "policy", "--endpoint", &endpoint]).current_dir(&dir));
     assert_eq!(applied.out, "the rules hold from now on\n");

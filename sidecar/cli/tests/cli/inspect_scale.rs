@@ -11,7 +11,10 @@ use std::{
 use quorate_integration::workloads::fleet::Fleet;
 use serde_json::Value;
 
-use crate::process::{free_port, http_get, quorate, start};
+use crate::{
+    init::initialize,
+    process::{free_port, http_get, quorate, start},
+};
 
 const CONSOLES: usize = 10;
 /// The console polls the overview and its current page at this interval.
@@ -36,7 +39,7 @@ async fn commands_and_routes_are_complete_for_a_large_fleet() {
     let mut serve = quorate(["serve", "--id", "1", "--ensemble", &format!("1={peer}"), "--tick-ms", "60000"]);
     serve.args(["--peer-addr", &peer, "--client-addr", &client, "--http-addr", &http, "--admin-addr", "127.0.0.1:0"]);
     let mut server = start(serve.arg("--data-dir").arg(data.path()));
-    server.err("ready");
+    initialize(&mut server);
     let endpoint = format!("http://{client}");
     Fleet::LARGE.create(std::slice::from_ref(&endpoint)).await.unwrap();
     let command = |line: &str| {

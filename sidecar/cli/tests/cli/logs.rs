@@ -6,16 +6,26 @@ use rustix::process::Signal;
 use serde_json::{Map, Value};
 
 use crate::{
+    init::initialize_at,
     members::Members,
-    process::{Finished, free_port, quorate, run, start},
+    process::{Finished, Process, free_port, quorate, run, start},
 };
 
 fn serve(data_dir: &std::path::Path) -> Command {
     let peer = format!("127.0.0.1:{}", free_port());
     let mut command =
         quorate(["serve", "--log-format", "json", "--ensemble", &format!("1={peer}"), "--peer-addr", &peer]);
-    command.args(["--client-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0", "--data-dir"]).arg(data_dir);
+    command.args(["--id", "1", "--admin-addr", "127.0.0.1:0", "--data-dir"]).arg(data_dir);
     command
+}
+
+/// Starts a member, creates the ensemble, and waits until the member is ready.
+fn started(serve: &mut Command) -> Process {
+    let client = format!("127.0.0.1:{}", free_port());
+    let mut member = start(serve.args(["--client-addr", &client]));
+    initialize_at(&client);
+    member.logged(r#""message":"ready""#);
+    member
 }
 
 /// Parses each line of standard error as a JSON object.
@@ -28,8 +38,7 @@ fn objects(said: &Finished) -> Vec<Map<String, Value>> {
 #[test]
 fn json_log_format_applies_to_every_line() {
     let dir = tempfile::tempdir().unwrap();
-    let mut member = start(serve(dir.path()).args(["--id", "1"]));
-    member.logged(r#""message":"ready""#);
+    let member = started(&mut serve(dir.path()));
     member.signal(Signal::TERM);
     let lines = objects(&member.end());
     assert!(lines.iter().any(|line| line["message"].as_str().is_some_and(|said| said.starts_with("client door: "))));
@@ -77,8 +86,7 @@ fn memory_limit_is_logged_with_its_source_and_a_warning_if_it_is_not_available()
     for limit in [None, Some("900TiB")] {
         let dir = tempfile::tempdir().unwrap();
         let variable = limit.map(|limit| ("QUORATE_MEMORY_LIMIT", limit));
-        let mut member = start(serve(dir.path()).args(["--id", "1"]).envs(variable));
-        member.logged(r#""message":"ready""#);
+        let member = started(serve(dir.path()).envs(variable));
         member.signal(Signal::TERM);
         let output = member.end();
 

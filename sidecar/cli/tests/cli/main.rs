@@ -9,6 +9,7 @@ mod crashes;
 mod evidence;
 mod http;
 mod import;
+mod init;
 mod inspect;
 mod inspect_scale;
 mod lock;

@@ -1,10 +1,13 @@
 //! An ensemble of three processes.
 
-use std::process::Command;
+use std::{path::PathBuf, process::Command};
 
 use tempfile::TempDir;
 
-use crate::process::{Process, free_ports, http_get, is_free, quorate, start};
+use crate::{
+    init::initialize_at,
+    process::{Process, free_ports, http_get, is_free, quorate, start},
+};
 
 /// Three member processes, each with its own ports.
 ///
@@ -17,13 +20,20 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Starts all members, and waits until they are ready.
+    /// Starts all members, creates the ensemble, and waits until they are ready.
     pub(crate) fn started() -> Self {
+        let mut members = Self::empty();
+        initialize_at(&members.endpoint(1));
+        members.running.iter_mut().flatten().for_each(|member| _ = member.err("ready"));
+        members
+    }
+
+    /// Starts all members with empty data directories, and does not create the ensemble.
+    pub(crate) fn empty() -> Self {
         let data = tempfile::tempdir().unwrap();
         let first_port = free_ports(12, |first| (first..first + 12).all(is_free));
         let mut members = Self { running: [None, None, None], first_port, data };
         (1..=3).for_each(|id| members.start(id));
-        members.running.iter_mut().flatten().for_each(|member| _ = member.err("ready"));
         members
     }
 
@@ -34,8 +44,12 @@ impl Members {
         let mut serve = quorate(["serve", "--ensemble", &ensemble, "--id", &id.to_string()]);
         serve.args(["--peer-addr", &address(0, id), "--client-addr", &address(1, id)]);
         serve.args(["--zookeeper-addr", &address(3, id), "--four-letter-words", "*"]);
-        serve.args(["--admin-addr", &address(2, id), "--data-dir"]).arg(self.data.path().join(id.to_string()));
+        serve.args(["--admin-addr", &address(2, id), "--data-dir"]).arg(self.data(id));
         self.running[usize::from(id) - 1] = Some(start(&mut serve));
+    }
+
+    pub(crate) fn data(&self, id: u16) -> PathBuf {
+        self.data.path().join(id.to_string())
     }
 
     pub(crate) fn endpoint(&self, id: u16) -> String {

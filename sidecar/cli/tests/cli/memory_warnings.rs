@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::{
+    init::initialize,
     process::{eventually_blocking, free_port, http_get, quorate, run, start},
     serve::serve_alone,
     timeouts,
@@ -15,7 +16,7 @@ async fn check_warns_of_a_small_observer_and_a_full_tree_until_data_is_deleted()
     let [address, admin, feed, at_observer] = [(); 4].map(|()| format!("127.0.0.1:{}", free_port()));
     let listeners: [&str; 6] = ["--client-addr", &address, "--admin-addr", &admin, "--feed-addr", &feed];
     let mut member = start(serve_alone(dirs[0].path()).arg("--memory-limit=64MiB").args(listeners));
-    member.err("ready");
+    initialize(&mut member);
     let flags = ["serve", "--memory-limit=32MiB", "--client-addr", &at_observer, "--admin-addr=127.0.0.1:0"];
     let mut observer = start(quorate(flags).args(["--join", &feed, "--data-dir"]).arg(dirs[1].path()));
     observer.err("ready");

@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::{Identity, Server, ServerTlsConfig};
 
 use crate::{
+    init::{initialize, initialize_at},
     process::{
         Finished, Process, eventually_blocking, free_port, free_ports, http_get, is_free, quorate, run, start,
         start_uncaptured,
@@ -50,7 +51,7 @@ fn member_prints_its_listeners_and_readiness_only_to_stderr() {
     let admin = member.err("admin door: http://");
     assert!(client.starts_with("127.0.0.1:") && client.ends_with(" (gRPC, no TLS)"), "{client}");
     assert!(peer.ends_with(" (no TLS)"), "{peer}");
-    member.err("ready");
+    initialize(&mut member);
 
     assert_eq!(http_get(&admin, "/livez").unwrap().0, 200);
     assert_eq!(http_get(&admin, "/readyz").unwrap().0, 200);
@@ -121,7 +122,7 @@ fn clients_over_the_connection_limit_are_rejected_immediately() {
     let client = member.err("client door: ").replace(" (gRPC, no TLS)", "");
     let door = member.err("zookeeper door: ");
     let address = door.split(' ').next().unwrap();
-    member.err("ready");
+    initialize(&mut member);
 
     // The two client listeners share a quarter of the file descriptors.
     let mut sessions: Vec<_> = (0..32).map(|_| zookeeper_session(address)).collect();
@@ -173,7 +174,7 @@ fn flooding_the_peer_listener_leaves_file_descriptors_for_other_listeners() {
     let client = member.err("client door: ").replace(" (gRPC, no TLS)", "");
     let peer = member.err("peer door: ").replace(" (no TLS)", "");
     let admin = member.err("admin door: http://");
-    member.err("ready");
+    initialize(&mut member);
 
     let runtime = Runtime::new().unwrap();
     // These connections answer HTTP/2 pings, so they stay open until the server closes them.
@@ -198,7 +199,7 @@ fn sigterm_and_sigint_shut_a_member_down_gracefully() {
     for signal in [Signal::TERM, Signal::INT] {
         let dir = tempfile::tempdir().unwrap();
         let mut member = started(&dir);
-        member.err("ready");
+        initialize(&mut member);
 
         member.signal(signal);
 
@@ -244,7 +245,7 @@ fn a_directory_of_another_member_is_refused_and_left_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let peer = format!("127.0.0.1:{}", free_port());
     let mut member = start(&mut serve(dir.path(), &format!("1={peer}"), &peer));
-    member.err("ready");
+    initialize(&mut member);
     let in_use = run(&mut serve(dir.path(), &format!("1={peer}"), &format!("127.0.0.1:{}", free_port())));
     in_use.refused(1, "is in use by ");
     member.signal(Signal::TERM);
@@ -280,7 +281,7 @@ fn member_accepts_connections_again_after_running_out_of_file_descriptors() {
     let peer = member.err("peer door: ");
     let peer = peer.split(' ').next().unwrap();
     let admin = member.err("admin door: http://");
-    member.err("ready");
+    initialize(&mut member);
 
     // The member already has more than three files open, so a limit of three makes `accept` fail.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
@@ -304,7 +305,7 @@ fn member_accepts_connections_again_after_running_out_of_file_descriptors() {
 fn logs_are_json_without_a_terminal() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = started(&dir);
-    member.err("ready");
+    initialize(&mut member);
     member.signal(Signal::TERM);
 
     let said = member.end();
@@ -324,6 +325,7 @@ fn member_keeps_serving_when_its_log_pipe_is_full() {
     let mut member = serve_alone(dir.path()).arg("--log-level=trace").stderr(Stdio::piped()).spawn().unwrap();
     let mut logs = BufReader::new(member.stderr.take().unwrap()).lines().map(Result::unwrap);
     let door = logs.find_map(|line| Some(line.strip_prefix("client door: ")?.split(' ').next()?.to_owned())).unwrap();
+    initialize_at(&door);
     assert!(logs.any(|line| line == "ready"));
 
     // Each command causes hundreds of log lines, and a pipe holds only 64 KiB.
@@ -350,10 +352,11 @@ fn broken_outputs() -> [(&'static str, OwnedFd, Option<UnixStream>); 2] {
 fn member_serves_and_shuts_down_with_closed_or_stalled_output() {
     for (reader, output, _stalled) in broken_outputs() {
         let dir = tempfile::tempdir().unwrap();
-        let admin = format!("127.0.0.1:{}", free_port());
+        let [client, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         let mut command = serve_alone(dir.path());
-        command.args(["--admin-addr", &admin]).stdout(output.try_clone().unwrap()).stderr(output);
-        let member = start_uncaptured(&mut command);
+        command.args(["--client-addr", &client, "--admin-addr", &admin]);
+        let member = start_uncaptured(command.stdout(output.try_clone().unwrap()).stderr(output));
+        initialize_at(&client);
 
         eventually_blocking(reader, || http_get(&admin, "/readyz").ok().filter(|(status, _)| *status == 200));
         member.signal(Signal::TERM);
@@ -400,14 +403,14 @@ fn missing_system_certificates_disable_trace_export_but_not_the_member() {
     let mut member = start(command.env("SSL_CERT_FILE", "/nowhere").env("SSL_CERT_DIR", "/nowhere"));
 
     member.logged("trace export is disabled");
-    member.err("ready");
+    initialize(&mut member);
 }
 
 #[test]
 fn corrupt_data_directory_exits_with_code_10() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = started(&dir);
-    member.err("ready");
+    initialize(&mut member);
     member.signal(Signal::TERM);
     assert_eq!(member.end().code, Some(0));
     std::fs::write(dir.path().join("identity"), "quorate identity 2\n").unwrap();
@@ -632,6 +635,6 @@ fn check_reports_whether_a_member_would_start_and_changes_nothing() {
 /// Starts a member, and waits until it is ready.
 fn started_in(data_dir: &Path) -> Process {
     let mut member = start(&mut serve_alone(data_dir));
-    member.err("ready");
+    initialize(&mut member);
     member
 }

@@ -85,9 +85,12 @@ async fn check_warns_until_an_upgrade_is_finished() {
     let finished = Admin::new(ensemble.endpoint(1)).unwrap().status().await.unwrap();
     let mut unfinished = finished.clone();
     unfinished.level -= 1;
+    let mut too_low = finished.clone();
+    too_low.level = quorate_tree::LEVEL_MIN - 1;
     let found = |status| format!("{:?}", problems(&[(ensemble.endpoint(1), Ok(status))], &[]));
 
-    assert!(found(unfinished).contains("`quorate upgrade finish` before you upgrade"));
+    assert!(found(too_low).contains("`quorate upgrade finish` before you upgrade"));
+    assert!(found(unfinished).contains("the upgrade is unfinished"));
     assert!(!found(finished).contains("upgrade"));
 }
 
@@ -100,6 +103,9 @@ async fn problems_of_a_member_are_found_in_the_report_of_its_peer() {
     })
     .await;
     status.zxid = 100_000;
+    for member in &mut status.members {
+        member.zxid = Some(status.zxid);
+    }
     let mut peer = status.members[2].clone();
     peer.zxid = Some(50_000);
     peer.ready = Some(false);

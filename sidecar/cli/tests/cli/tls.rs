@@ -10,9 +10,13 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
+    init::{initialize, initialize_with, initialize_with_tls},
     process::{Finished, Process, eventually_blocking, free_port, http_get, run, start},
     timeouts,
 };
+
+/// The digest of `super:secret`.
+const SUPER_DIGEST: &str = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=";
 
 /// The stores that keytool wrote for the tests of `quorate-tls`.
 fn stores() -> PathBuf {
@@ -34,7 +38,7 @@ struct Member {
     _dir: TempDir,
 }
 
-/// Starts members from zoo.cfg files that have a `clientPort`, a `secureClientPort`, and these lines.
+/// Starts members from zoo.cfg files that have a `clientPort`, a `secureClientPort`, a superuser, and these lines.
 fn from_zoo_cfg(members: u8, lines: &str) -> Vec<Member> {
     let server = |id| format!("server.{id}=localhost:{}:{}:participant\n", free_port(), free_port());
     let servers: String = (1..=members).map(server).collect();
@@ -45,11 +49,18 @@ fn from_zoo_cfg(members: u8, lines: &str) -> Vec<Member> {
         let data = dir.path().display();
         let file = dir.path().join("zoo.cfg");
         let ports = format!("clientPort={port}\nsecureClientPort={secure_port}\nsecureClientPortAddress=127.0.0.1");
-        fs::write(&file, format!("dataDir={data}\n{ports}\n{servers}{lines}")).unwrap();
+        let init = format!("quorate.client_addr=127.0.0.1:0\nDigestAuthenticationProvider.superDigest={SUPER_DIGEST}");
+        fs::write(&file, format!("dataDir={data}\n{ports}\n{init}\n{servers}{lines}")).unwrap();
         fs::write(dir.path().join("myid"), id.to_string()).unwrap();
         Member { process: start(command("serve|--zoo-cfg").arg(file)), port, secure_port, _dir: dir }
     };
     (1..=members).map(start_one).collect()
+}
+
+/// Creates the ensemble as the superuser, as a migration without an operator's certificate does.
+fn initialize_as_superuser(member: &mut Member) {
+    let door = member.process.printed("client door: ");
+    initialize_with(door.split(' ').next().unwrap(), &["--auth", "super:secret"]);
 }
 
 fn store(key: &str, file: &str) -> String {
@@ -64,6 +75,9 @@ fn without_ssl_quorum_a_key_store_need_not_be_usable_between_members() {
     for member in &mut members {
         member.process.err("zoo.cfg: traffic between members is not encrypted");
         assert!(member.process.err("peer door: ").ends_with("(no TLS)"));
+    }
+    initialize_as_superuser(&mut members[0]);
+    for member in &mut members {
         member.process.err("ready");
     }
 
@@ -85,6 +99,7 @@ fn clients_and_members_use_their_own_stores() {
         format!("quorate.election_timeout_ms={}\n", timeouts::ELECTION.as_millis()),
     ];
     let mut members = from_zoo_cfg(2, &lines.concat());
+    initialize_as_superuser(&mut members[0]);
 
     for member in &mut members {
         assert!(member.process.err("peer door: ").ends_with("(TLS)"));
@@ -107,6 +122,7 @@ fn unusable_stores_close_only_the_secure_client_port() {
         let warning = member.process.err("zoo.cfg: warning: secureClientPort is ignored and TLS is disabled: ");
         assert!(warning.contains(reason), "{warning}");
         assert!(member.process.err("zookeeper door: ").starts_with(&format!("127.0.0.1:{}", member.port)));
+        initialize_as_superuser(&mut member);
         member.process.err("ready");
     }
 
@@ -118,6 +134,7 @@ fn unusable_stores_close_only_the_secure_client_port() {
 fn a_trust_store_is_optional_without_client_authentication() {
     let mut member = from_zoo_cfg(1, &(store("keyStore", "legacy.p12") + "ssl.clientAuth=none")).remove(0);
 
+    initialize_as_superuser(&mut member);
     member.process.err("ready");
 
     let shown = run(&mut command(&format!("tls|show|https://127.0.0.1:{}", member.secure_port)));
@@ -141,12 +158,22 @@ impl Standalone {
 
     /// `more` starts with `|`, and `DIR` in it stands for the directory.
     fn start(more: &str) -> Self {
+        let mut member = Self::empty(more);
+        if more.contains("--tls-authority") {
+            initialize_with_tls(&mut member.process, member.dir.path());
+        } else {
+            initialize(&mut member.process);
+        }
+        member
+    }
+
+    /// Like [`Self::start`], but does not create the ensemble.
+    fn empty(more: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let port = free_port();
         run(command("tls|init|--dir").arg(dir.path()));
         let more = more.replace("DIR", dir.path().to_str().unwrap());
-        let mut process = start(&mut command(&format!("serve|{}{more}", Self::flags(dir.path(), port))));
-        process.err("ready");
+        let process = start(&mut command(&format!("serve|{}{more}", Self::flags(dir.path(), port))));
         Self { process, port, dir }
     }
 
@@ -181,7 +208,7 @@ fn a_chain_that_the_ca_file_cannot_verify_fails_the_start_and_the_check() {
 #[test]
 fn subjects_as_openssl_prints_them_match() {
     let tls = "|--tls-authority=DIR/authority.pem|--tls-ca=ca.pem";
-    let member = Standalone::start(&format!("{tls}|--operators=x509:O = Acme, CN = localhost"));
+    let member = Standalone::empty(&format!("{tls}|--operators=x509:O = Acme, CN = localhost"));
     let ca = member.dir.path().join("ca.pem");
     let operator = |line: &str| {
         member.run("https", &format!("{line}|--tls-ca={}|--tls-cert=version1.pem|--tls-key=version1.pem", ca.display()))
@@ -191,8 +218,10 @@ fn subjects_as_openssl_prints_them_match() {
         fs::write(&file, format!("mode = 'on'\n[a]\nwho = ['x509:{who}']\nread = ['/']")).unwrap();
         operator(&format!("access|apply|{}", file.display()))
     };
-    let finished = operator("upgrade|finish");
-    assert_eq!(finished.code, Some(0), "{finished:?}");
+    for line in ["init", "upgrade|finish"] {
+        let finished = operator(line);
+        assert_eq!(finished.code, Some(0), "{finished:?}");
+    }
 
     assert_eq!(apply("/O=Acme/CN=ann").code, Some(0));
 

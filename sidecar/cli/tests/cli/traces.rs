@@ -7,6 +7,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::Server;
 
 use crate::{
+    init::initialize,
     process::{eventually_blocking, start},
     serve::serve_alone,
     timeouts,
@@ -29,7 +30,7 @@ pub(crate) fn export_trace(command: &mut Command, server: Server, scheme: &str) 
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint).env("OTEL_BSP_SCHEDULE_DELAY", "50");
     let mut member = start(command);
     let door = member.err("client door: ").replace(" (gRPC, no TLS)", "");
-    member.err("ready");
+    initialize(&mut member);
     runtime.block_on(async {
         let client = timeouts::client(format!("http://{door}")).await.unwrap();
         let caller = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -72,6 +73,6 @@ fn disabled_or_unsupported_trace_export_is_logged_at_startup() {
         let mut member = start(command.env("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:9").env(name, value));
 
         member.logged(told);
-        member.err("ready");
+        initialize(&mut member);
     }
 }

@@ -11,7 +11,10 @@ use std::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::process::{PATIENCE, eventually_blocking, free_port, quorate, run, start};
+use crate::{
+    init::initialize,
+    process::{PATIENCE, eventually_blocking, free_port, quorate, run, start},
+};
 
 /// Creates a directory with a `zoo.cfg` that uses it as `dataDir`.
 fn home(text: &str) -> TempDir {
@@ -42,6 +45,8 @@ fn standalone_zoo_cfg_opens_only_the_zookeeper_listener_for_clients() {
     let port = free_port();
     let home = home(&format!("clientPort={port}\ntickTime=2000\ninitLimit=10\nmaxSessionTimeout=90000\n"));
     let peer = format!("127.0.0.1:{}", free_port());
+    // Only the first start needs the gRPC port.
+    initialize(&mut start(serve(home.path()).args(["--peer-addr", &peer, "--client-addr", "127.0.0.1:0"])));
 
     let mut member = start(serve(home.path()).args(["--peer-addr", &peer]));
 
@@ -62,7 +67,7 @@ fn standalone_zoo_cfg_opens_only_the_zookeeper_listener_for_clients() {
 }
 
 #[test]
-fn three_zoo_cfg_files_on_one_host_form_an_ensemble() {
+fn three_zoo_cfg_files_form_an_ensemble_after_init_through_one_grpc_port() {
     let mut lines = String::new();
     for id in 1..=3 {
         lines += &format!("server.{id}=127.0.0.1:{}:{}\n", free_port(), free_port());
@@ -73,12 +78,18 @@ fn three_zoo_cfg_files_on_one_host_form_an_ensemble() {
         .zip(&homes)
         .map(|(id, home)| {
             fs::write(home.path().join("myid"), format!("{id}\n")).unwrap();
-            start(&mut serve(home.path()))
+            let grpc = (id == 3).then_some(("QUORATE_CLIENT_ADDR", "127.0.0.1:0"));
+            start(serve(home.path()).envs(grpc))
         })
         .collect();
+    // This member has neither an admin port nor a gRPC port, so only its log can name the next step.
+    members[0].logged("`quorate init`");
+    assert!(!word(ports[0], "srvr").contains("Mode: "));
+
+    initialize(&mut members[2]);
 
     for member in &mut members {
-        member.err("ready");
+        member.printed("ready");
     }
 
     let modes = eventually_blocking("one leads and two follow", || {
@@ -104,15 +115,16 @@ fn members_own_address_may_differ_from_the_one_its_peers_list() {
         .map(|(own, name)| {
             let host = |server: usize| if server == own { name } else { "127.0.0.1" };
             let lines = (0..3).map(|n| format!("server.{}={}:{}:{}\n", n + 1, host(n), ports[2 * n], ports[2 * n + 1]));
-            let listens = format!("quorate.peer_addr=127.0.0.1:{}\n", ports[2 * own]);
+            let listens = format!("quorate.peer_addr=127.0.0.1:{}\nquorate.client_addr=127.0.0.1:0\n", ports[2 * own]);
             let home = home(&format!("clientPort={}\n{listens}{}", free_port(), lines.collect::<String>()));
             fs::write(home.path().join("myid"), format!("{}\n", own + 1)).unwrap();
             home
         })
         .collect();
     let mut members: Vec<_> = homes.iter().map(|home| start(&mut serve(home.path()))).collect();
+    initialize(&mut members[0]);
     for member in &mut members {
-        member.err("ready");
+        member.printed("ready");
     }
 
     // After the address is corrected, the member rejoins the same ensemble.
@@ -131,7 +143,7 @@ fn grpc_and_admin_listeners_open_when_configured_by_file_or_flag() {
 
     member.err("client door: ");
     member.err("admin door: ");
-    member.err("ready");
+    initialize(&mut member);
 }
 
 #[test]
