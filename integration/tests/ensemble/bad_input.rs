@@ -251,7 +251,7 @@ fn misconfigured_start_fails_with_a_reason_and_the_others_keep_serving() {
 fn member_with_another_ensembles_disk_fails_to_start() {
     on_processes(Options::default(), async |cluster| {
         let mut foreign = Cluster::new(Options { members: 1, ..Options::default() }).await?;
-        foreign.start(1).await?;
+        foreign.start_all().await?;
         foreign.ready(1).await?;
         foreign.kill(1).await?;
         let before = cluster.converged().await?;

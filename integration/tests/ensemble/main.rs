@@ -8,6 +8,7 @@ mod access;
 mod backups;
 mod bad_input;
 mod certificates;
+mod cold_starts;
 mod conditional_writes;
 #[cfg(target_os = "linux")]
 mod crashes;

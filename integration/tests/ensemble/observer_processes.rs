@@ -3,7 +3,7 @@
 use std::{fs, future::ready, net::SocketAddr, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use quorate::Client;
+use quorate::{Admin, Client};
 use quorate_integration::{
     admin,
     cluster::{Cluster, Options, on_processes, run_until_exit},
@@ -151,7 +151,7 @@ fn observer_waits_for_a_slot_instead_of_following_an_unrelated_ensemble() {
         let peer = free_address();
         let feed = free_address();
         let other = Observer::start(&format!("--id 1 --ensemble 1={peer} --peer-addr {peer} --feed-addr {feed}"))?;
-        other.says("\nready\n").await?;
+        Admin::new(other.client.to_string())?.initialize(SOON).await?;
 
         // Use a long timeout, or the observer could mistake a slow response from its own ensemble for none.
         observer.restart(&format!("{join},{feed} --election-timeout-ms 3000"))?;

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -358,6 +358,25 @@ fn voters_and_observer_open_their_data_whole() {
             has_policy_and_token(cluster, sample).await
         });
     }
+}
+
+#[test]
+fn zxids_of_level_9_follow_the_clock_only_after_the_upgrade_is_finished() {
+    on_sample_ports(sample_options(4), async |cluster| {
+        start_sample(cluster, V0_9).await?;
+        let before = cluster.converged().await?.zxid;
+        ensure!(before < V0_9.backup_zxid + 1_000, "the cold start at level 9 has advanced the zxid to {before}");
+        let began = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+
+        let finished = done(&["upgrade", "finish", "--endpoint", &cluster.endpoint(2), "--auth", ROOT]).await?;
+
+        ensure!(finished["level_before"] == 9 && finished["level"] == 10, "{finished}");
+        let seconds = cluster.converged().await?.zxid >> 20;
+        let ended = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+        ensure!((began..=ended).contains(&seconds), "the zxid is that of second {seconds}, not of {began}");
+        // The session has seen only zxids from before the jump.
+        session_resumes(cluster).await
+    });
 }
 
 #[test]

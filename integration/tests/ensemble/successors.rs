@@ -1,7 +1,5 @@
 //! Lost disks, and restored or recovered ensembles next to what remains of the old one.
 
-use std::fs;
-
 use anyhow::{Context, Result, ensure};
 use quorate::{Admin, Client};
 use quorate_integration::{
@@ -12,6 +10,7 @@ use quorate_integration::{
     proxy::Side,
 };
 use quorate_recipes::{Instance, Registry, lock::Mutex};
+use quorate_testkit::proxy::{Link, Proxy};
 use tokio::time::timeout;
 
 use crate::{
@@ -42,13 +41,19 @@ async fn back_up(cluster: &Cluster) -> Result<String> {
 
 /// Replaces the data of member 1 with a backup, and starts it.
 async fn restore(cluster: &mut Cluster, file: &str) -> Result<()> {
+    restore_without_start(cluster, file).await?;
+    cluster.start(1).await?;
+    cluster.started(1).await
+}
+
+/// Kills member 1, and replaces its data with a backup. The other members must not have a quorum.
+async fn restore_without_start(cluster: &mut Cluster, file: &str) -> Result<()> {
     cluster.kill(1).await?;
     cluster.wipe(1).await?;
     let [dir, list] = directory_and_members(cluster, 1)?;
     let begun = done(&["snapshot", "restore", file, "--data-dir", &dir, "--id", "1", "--ensemble", &list]).await?;
     ensure!(begun["notes"].to_string().contains("tokens revoked"), "{begun}");
-    cluster.start(1).await?;
-    cluster.started(1).await
+    Ok(())
 }
 
 async fn logs(cluster: &Cluster, id: u8, text: &str, times: usize) -> Result<()> {
@@ -70,13 +75,13 @@ fn restored_ensemble_ignores_the_member_list_of_an_old_member_which_then_stops()
         let file = back_up(cluster).await?;
         cluster.kill(2).await?;
         cluster.wipe(2).await?;
-        cluster.pause(1).await?;
+        restore_without_start(cluster, &file).await?;
         // The empty disk meets the old ensemble first.
         cluster.start(2).await?;
-        let met = cluster.data(2).join("met-ensemble");
-        eventually("member 2 has met member 3", SOON, || async { fs::metadata(&met) }).await?;
+        let (code, output) = command(cluster, &[2], "init").await?;
+        ensure!(code == Some(16), "member 2 has not met member 3: {output}");
 
-        restore(cluster, &file).await?;
+        cluster.start(1).await?;
 
         cluster.ready(1).await?;
         cluster.ready(2).await?;
@@ -98,8 +103,13 @@ fn restored_ensemble_ignores_the_member_list_of_an_old_member_which_then_stops()
 fn backup_restored_onto_one_member_by_mistake_does_not_stop_the_others() {
     on_processes(with_operator(3), async |cluster| {
         let file = back_up(cluster).await?;
+        // The restore is possible only because member 3 is down at that moment.
+        cluster.kill(3).await?;
+        restore_without_start(cluster, &file).await?;
+        cluster.start(3).await?;
+        cluster.all_ready().await?;
 
-        restore(cluster, &file).await?;
+        cluster.start(1).await?;
 
         for id in [2, 3] {
             logs(cluster, id, "check which of them was started with the wrong data directory", 1).await?;
@@ -259,47 +269,95 @@ fn observer_survives_the_replacement_of_all_its_configured_members() {
 }
 
 /// Two of three volumes are lost, and the member with the data is the last to restart.
-async fn empty_disks_wait_for_the_survivor(cluster: &mut Cluster, survivor_was_up: bool) -> Result<()> {
-    client_of(cluster, 3).await?.create("/precious").await?;
-    for id in [1, 2] {
-        cluster.kill(id).await?;
-        cluster.wipe(id).await?;
-    }
-    if survivor_was_up {
-        cluster.start_all().await?;
-        for met in [1, 2].map(|id| cluster.data(id).join("met-ensemble")) {
-            eventually("an empty disk has met member 3", SOON, || async { fs::metadata(&met) }).await?;
-        }
-    }
-    cluster.kill_all().await?;
-
-    for id in [1, 2] {
-        cluster.start(id).await?;
-    }
-    for id in [1, 2] {
-        logs(cluster, id, "not bootstrapping a new ensemble while members that may hold data", 1).await?;
-    }
-
-    cluster.start(3).await?;
-    cluster.started(3).await?;
-    let (code, output) = command(cluster, &[1, 2, 3], "check").await?;
-    ensure!(code == Some(5) && output.contains("run `quorate recover` on one that has data"), "{output}");
-    let (_, output) = command(cluster, &[3], "status").await?;
-    ensure!(output.contains(" ? ") && output.contains("member 3 has a log up to index"), "{output}");
-    Ok(())
-}
-
 #[test]
-fn empty_disks_that_have_met_a_member_with_data_do_not_bootstrap_after_a_restart() {
-    on_processes(with_operator(3), async |cluster| empty_disks_wait_for_the_survivor(cluster, true).await);
-}
-
-#[test]
-fn empty_disks_with_join_do_not_bootstrap_while_a_member_is_missing() {
+fn empty_disks_wait_for_the_survivor() {
     on_processes(with_operator(3), async |cluster| {
-        let list = cluster.list(&[1, 2, 3]);
-        let join = cluster.peer_address(3).to_string();
-        cluster.ids().into_iter().for_each(|id| cluster.peer_flags(id, &["--ensemble", &list, "--join", &join]));
-        empty_disks_wait_for_the_survivor(cluster, false).await
+        client_of(cluster, 3).await?.create("/precious").await?;
+        cluster.kill_all().await?;
+
+        for id in [1, 2] {
+            cluster.wipe(id).await?;
+            cluster.start(id).await?;
+        }
+        for id in [1, 2] {
+            cluster.started(id).await?;
+        }
+        let (code, output) = command(cluster, &[1], "init --wait 2s").await?;
+        ensure!(code == Some(4), "{output}");
+
+        cluster.start(3).await?;
+        cluster.started(3).await?;
+        let (code, output) = command(cluster, &[1], "init").await?;
+        ensure!(code == Some(16), "{output}");
+        let (code, output) = command(cluster, &[1, 2, 3], "check").await?;
+        ensure!(code == Some(5) && output.contains("run `quorate recover` on one that has data"), "{output}");
+        let (_, output) = command(cluster, &[3], "status").await?;
+        ensure!(output.contains(" ? ") && output.contains("member 3 has a log up to index"), "{output}");
+        Ok(())
+    });
+}
+
+#[test]
+fn restore_is_refused_until_the_old_ensemble_has_no_quorum() {
+    on_processes(with_operator(3), async |cluster| {
+        let file = back_up(cluster).await?;
+        let dir = cluster.data(1).with_file_name("restored");
+        let line =
+            format!("snapshot restore {file} --data-dir {} --id 1 --ensemble 1={}", dir.display(), free_address());
+        cluster.kill(3).await?;
+
+        let refused = run_until_exit(words(&line)).await?;
+
+        let message = String::from_utf8(refused.stderr)?;
+        ensure!(refused.status.code() == Some(1) && message.contains("--separate"), "{message}");
+        let is_named = |id| message.contains(&cluster.list(&[id])[2..]);
+        ensure!(is_named(1) && is_named(2) && !is_named(3), "{message}");
+        ensure!(!dir.join("identity").exists(), "the refused restore has left data");
+
+        cluster.kill(2).await?;
+        // Like a load balancer without a backend, it accepts connections and then closes them.
+        let target = free_address().to_string();
+        let _proxy = Proxy::start(&cluster.peer_address(2).to_string(), &target, Link::default()).await?;
+        let restored = run_until_exit(words(&line)).await?;
+        ensure!(restored.status.success(), "{restored:?}");
+        Ok(())
+    });
+}
+
+/// The observer is configured with both ensembles, as after a mistake in a test environment.
+#[test]
+fn separate_copy_has_no_instances_and_does_not_supersede_the_original() {
+    on_processes(with_operator(1), async |original| {
+        let join = open_feeds(original, &format!("--super-digest {DIGEST}")).await?;
+        let copy_feed = free_address();
+        let join = format!("{join},{copy_feed}");
+        let mut observer = Observer::start(&join)?;
+        let provider = observer.client().await?;
+        provider.create("/saved").await?;
+        let instance = Instance::builder("stock").id("a").address("10.0.0.1").port(80);
+        let _registration = Registry::spring(&provider).register(instance).await?;
+        let file = back_up(original).await?;
+        provider.create("/after-the-backup").await?;
+
+        let arguments = words(&format!("--feed-addr {copy_feed}"));
+        let mut copy = Cluster::new(Options { arguments, ..with_operator(1) }).await?;
+        let [dir, list] = directory_and_members(&copy, 1)?;
+        done(&["snapshot", "restore", &file, "--separate", "--data-dir", &dir, "--id", "1", "--ensemble", &list])
+            .await?;
+        copy.start(1).await?;
+        copy.ready(1).await?;
+
+        let tester = client_of(&copy, 1).await?;
+        tester.get("/saved").await?;
+        let instances = tester.children("/services/stock").opt().await?.map(|children| children.names);
+        ensure!(instances.as_ref().is_none_or(Vec::is_empty), "{instances:?}");
+
+        // An observer follows a successor as soon as it meets one, and never returns.
+        original.kill(1).await?;
+        observer.restart(&join)?;
+        observer.says("which is unrelated to this observer").await?;
+        original.start(1).await?;
+        observer.client().await?.get("/after-the-backup").await?;
+        original.check_alive(1)
     });
 }

@@ -98,6 +98,7 @@ fn members_share_one_certificate_with_a_wildcard() {
             cluster.peer_flags(id, &["--ensemble", &list(cluster)]);
             names.start(cluster, id)?;
         }
+        ensure!(Admin::new(cluster.endpoint(1))?.user(ROOT).initialize(SOON).await?);
 
         settled(cluster, &[1, 2, 3]).await
     });
@@ -117,6 +118,7 @@ fn failed_name_resolution_is_retried_and_not_cached() {
         names.resolve_to(&[1, 2, 3])?;
         names.start(cluster, 2)?;
         names.start(cluster, 3)?;
+        cluster.initialize().await?;
 
         settled(cluster, &[1, 2, 3]).await
     });
@@ -131,6 +133,7 @@ fn follower_restarting_with_a_new_ip_address_causes_no_election() {
         let mut addresses = [1, 2, 3];
         names.resolve_to(&addresses)?;
         cluster.ids().into_iter().try_for_each(|id| names.start(cluster, id))?;
+        cluster.initialize().await?;
         cluster.all_ready().await?;
         let moving = cluster.follower().await?;
         let term = cluster.converged().await?.term;

@@ -101,7 +101,7 @@ impl Operator {
             }
             self.types(cluster, &line).await?;
         }
-        cluster.all_ready().await
+        Ok(())
     }
 }
 
@@ -138,13 +138,14 @@ fn every_procedure_in_the_operations_guides_works() {
                 operator.types(cluster, line).await.with_context(|| format!("{heading}: {line}"))?;
                 if heading == "Move all members" && line.starts_with("quorate serve") {
                     operator.start_others(cluster, line, &[2, 6]).await?;
+                    cluster.all_ready().await?;
                 }
             }
             let voters: &[u8] = match &*heading {
                 "Start three members" => {
                     founding.clone_from(&operator.started[&1]);
                     operator.start_others(cluster, &founding, &[2, 3]).await?;
-                    // The checks below need the rule that the operator applies in the next section.
+                    // The checks below need the ensemble that the operator creates in the next section.
                     continue;
                 }
                 "Connect as an operator" => {
@@ -164,6 +165,7 @@ fn every_procedure_in_the_operations_guides_works() {
                 }
                 "Restore" | "Recover from quorum loss" => {
                     operator.start_others(cluster, &founding, &[1, 2, 3]).await?;
+                    cluster.all_ready().await?;
                     &[1, 2, 3]
                 }
                 _ => anyhow::bail!("no expected result is defined for {heading:?}"),

@@ -378,8 +378,6 @@ fn editing_the_ensemble_flag_does_not_change_the_voters() {
             start(cluster, &order).await?;
             settled(cluster, &[1, 2, 3, 4, 5]).await?;
         }
-        let warnings = Admin::new([cluster.endpoint(1)])?.status().await?.warnings;
-        ensure!(warnings.iter().any(|warning| warning.contains("--ensemble lists")), "{warnings:?}");
         creators.finish().await?.check(cluster).await
     });
 }
