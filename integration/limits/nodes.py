@@ -25,7 +25,7 @@ def instance(service: str, number: int) -> bytes:
 
 def settings_report(service: str, *rejected: Document) -> bytes:
     contexts = [f"/config/{service}", "/config/application"]
-    data = _json(v=1, application=service, profiles=[], contexts=contexts, host="web", pid=1, revision=1 << 40, rejected=rejected)
+    data = _json(v=1, application=service, profiles=[], contexts=contexts, host="web", pid=1, revision=1 << 52, rejected=rejected)
     return create(f"/config-status/{service}/{uuid.uuid4()}", data, Mode.EPHEMERAL)
 
 

@@ -8,7 +8,7 @@ from deploy_checks.tools import PEERS, ROOT, TARGET
 QUORATE = os.path.abspath(os.environ.get("QUORATE") or TARGET / "quick/quorate")
 SHOP = os.path.abspath(os.environ.get("SHOP") or TARGET / "quick/examples/shop")
 LARGE_CLIENT = os.path.abspath(os.environ.get("LARGE_CLIENT") or TARGET / "quick/examples/large_client")
-PARTS = ("curator", "kazoo", "faketime", "openssl")
+PARTS = ("curator", "kazoo", "faketime", "openssl", "strace", "bindfs")
 
 
 def prepare() -> None:

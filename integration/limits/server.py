@@ -15,9 +15,11 @@ from pathlib import Path
 from deploy_checks.tools import TIMEOUT, documented_local_policy, output
 from launcher import Process, eventually
 
+from .file_calls import traced
 from .programs import QUORATE
 from .stalls import ON_ONE_THREAD, Probe
 from .testbed import Testbed
+from .volumes import Volume
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -33,12 +35,16 @@ SUPER_DIGEST = "admin:" + base64.b64encode(hashlib.sha1(SUPERUSER.encode()).dige
 
 
 class Server:
-    """The only member of an ensemble, or an observer of `upstream`."""
+    """A member, by default the only one of its ensemble, or an observer of `upstream`."""
 
-    def __init__(self, bed: Testbed, *flags: str, upstream: Server | None = None, memory_limit: int = MEMORY_LIMIT) -> None:
+    def __init__(
+        self, bed: Testbed, *flags: str, upstream: Server | None = None, memory_limit: int = MEMORY_LIMIT, volume: Volume | None = None
+    ) -> None:
         self.bed = bed
         self.memory_limit = memory_limit
-        self.data = bed.new_path("data")
+        self.data = volume.path / "data" if volume else bed.new_path("data")
+        self._enter = volume.enter if volume else []
+        self._needs_init = not upstream
         self.log = bed.new_path("server.log")
         listeners = ("client", "admin") if upstream else ("client", "admin", "peer", "feed", "http", "zookeeper", "dns")
         self.ports = {listener: bed.new_port() for listener in listeners}
@@ -46,18 +52,43 @@ class Server:
         self.endpoint = f"--endpoint=http://{self.address('client')}"
         self._flags = [*flags, f"--super-digest={SUPER_DIGEST}", *(f"--{listener}-addr={self.address(listener)}" for listener in listeners)]
 
+    @classmethod
+    def ensemble(cls, bed: Testbed, size: int) -> list[Server]:
+        """Starts and initializes several members."""
+        members = [cls(bed) for _ in range(size)]
+        listed = ",".join(f"{number}={member.address('peer')}" for number, member in enumerate(members, 1))
+        for number, member in enumerate(members, 1):
+            member.membership = [f"--id={number}", f"--ensemble={listed}"]
+            member.launch()
+        members[0].run("init")
+        return [member.wait_until_ready() for member in members]
+
     def address(self, listener: str) -> str:
         return f"127.0.0.1:{self.ports[listener]}"
 
     def start(self, env: Mapping[str, str] = os.environ) -> Server:
+        self.launch(env)
+        if self._needs_init:
+            self.run("init", f"--auth={SUPERUSER}")
+        return self.wait_until_ready()
+
+    def launch(self, env: Mapping[str, str] = os.environ) -> None:
         flags = [f"--data-dir={self.data}", f"--memory-limit={self.memory_limit}", "--log-format=human", *self.membership, *self._flags]
-        self._process = Process(self.log, *ON_ONE_THREAD, QUORATE, "serve", *flags, env=env)
+        # libfaketime reads a file whenever the server reads its clock.
+        self._trace = None if "FAKETIME_TIMESTAMP_FILE" in env else self.bed.new_path("trace")
+        tracer = traced(self._trace) if self._trace else []
+        self._process = Process(self.log, *self._enter, *ON_ONE_THREAD, *tracer, QUORATE, "serve", *flags, env=env)
         self.bed.callback(self._process.kill)
         pid = self._process.child.pid
         self._probe = Probe(self.bed.stalls, self.bed.new_path("stalls"), pid, pid, self.ports["client"])
         self.bed.callback(self._probe.kill)
         self.bed.callback(self._probe.record, "a server")
+
+    def wait_until_ready(self) -> Server:
         eventually("the server is ready", self.is_ready)
+        self._needs_init = False
+        if self._trace:
+            self._probe.watch_file_calls(self._trace)
         if "peer" in self.ports and any(flag.startswith("--tls-") for flag in self._flags):
             self._admit_local_clients()
         self._probe.wait_until_measuring()
@@ -119,9 +150,9 @@ class Server:
         print(f"peak resident memory: {peak / MIB:.0f} MiB")
         assert peak <= self.memory_limit, "the server exceeded its memory limit"
 
-    def get(self, listener: str, path: str) -> tuple[int, str]:
+    def get(self, listener: str, path: str, within: float = TIMEOUT) -> tuple[int, str]:
         """Returns the status and the body."""
-        with contextlib.closing(http.client.HTTPConnection(self.address(listener), timeout=TIMEOUT)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.address(listener), timeout=within)) as connection:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.status, response.read().decode()

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ..testbed import Testbed
-from . import capacity, client, clocks, counters, embedded, http_locks, problems, python_locks, reports, revocation, views
+from . import capacity, client, clocks, counters, disks, embedded, http_locks, problems, python_locks, reports, revocation, views
 
 SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "sessions": capacity.sessions,
@@ -40,8 +40,12 @@ SCENARIOS: dict[str, Callable[[Testbed], None]] = {
     "counter-busy-10-digits": counters.busy_queue_stops_at_ten_digits,
     "counter-job-31-bits": partial(counters.job_continues, boundary=2**31),
     "counter-job-10-digits": partial(counters.job_continues, boundary=10**10),
+    "disk-stalled": disks.stalled_volume,
+    "disk-without-size": disks.volume_without_size,
     "clock-edit": clocks.edit_ahead,
     "clock-restore": clocks.restore_ahead,
+    "clock-cold-start-leader": partial(clocks.cold_start_with_one_ahead, is_leader_ahead=True),
+    "clock-cold-start-follower": partial(clocks.cold_start_with_one_ahead, is_leader_ahead=False),
     "clock-certificate": clocks.certificate_renewed_ahead,
     "clock-job-created": clocks.job_created_ahead,
     "clock-job-resumed": clocks.job_resumed_ahead,

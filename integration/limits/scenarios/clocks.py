@@ -1,6 +1,7 @@
 """A wall clock that was ahead leaves no damage once it is corrected."""
 
 import json
+import os
 import time
 from datetime import datetime
 
@@ -15,7 +16,7 @@ from ..server import SHORT_SESSIONS, Server
 from ..shop import JOB, Shop
 from ..testbed import Testbed
 
-# A restore derives its first fencing token from the clock.
+# A new ensemble, a cold start and a restore derive their first fencing token from the clock.
 TOKENS_PER_SECOND = 2**20
 
 
@@ -37,6 +38,32 @@ def restore_ahead(bed: Testbed) -> None:
     backups.restore(member, backups.save(member), env=Clock(bed, days=400).env)
     assert _next_token(member) > (time.time() + 399 * DAY) * TOKENS_PER_SECOND, "the clock of the restore was not ahead"
     _expect_rising_tokens(member, "--trust-clock")
+
+
+def cold_start_with_one_ahead(bed: Testbed, is_leader_ahead: bool) -> None:
+    """The tokens follow the right clock, even if the smallest quorum includes the wrong one."""
+    leader, follower, late = Server.ensemble(bed, 3)
+    # With an outdated log, the follower cannot win the election.
+    follower.kill()
+    leader.run("create", "/missed")
+    tokens = [_next_token(leader)]
+    leader.kill()
+    late.kill()
+
+    # The earlier tokens must be from an earlier second.
+    time.sleep(1)
+    started = int(time.time())
+    ahead = Clock(bed, days=10 * 365)
+    leader.launch(ahead.env if is_leader_ahead else os.environ)
+    follower.launch(os.environ if is_leader_ahead else ahead.env)
+    leader.wait_until_ready()
+    follower.wait_until_ready()
+    assert leader.metric("quorate_is_leader")
+    tokens.append(_next_token(leader))
+    tokens.append(_next_token(late.start()))
+    print(f"tokens: {tokens}")
+    assert tokens[0] < started * TOKENS_PER_SECOND <= tokens[1] < tokens[2], "the tokens did not follow the clock"
+    assert tokens[2] < (time.time() + 1) * TOKENS_PER_SECOND, "the wrong clock caused a jump"
 
 
 def certificate_renewed_ahead(bed: Testbed) -> None:

@@ -1,11 +1,13 @@
 """The member that the starter embeds in a service. It has no gateway, so its reports are those of the command line."""
 
 import os
+import subprocess
 from pathlib import Path
 
 from deploy_checks.tools import ROOT, output
 from launcher import Process, eventually
 
+from ..file_calls import traced
 from ..filling import fill_tree
 from ..programs import QUORATE, SHOP
 from ..server import MEMORY_LIMIT
@@ -29,12 +31,15 @@ class EmbeddedMember:
             "SERVER_PORT": "-1",
             "MANAGEMENT_SERVER_PORT": "-1",
         }
-        process = Process(bed.new_path("shop.log"), *ON_ONE_THREAD, SHOP, env=env, cwd=ROOT / "examples/shop")
+        trace = bed.new_path("trace")
+        process = Process(bed.new_path("shop.log"), *ON_ONE_THREAD, *traced(trace), SHOP, env=env, cwd=ROOT / "examples/shop")
         bed.callback(process.kill)
+        subprocess.run([SHOP, "quorate-init"], env=env, cwd=ROOT / "examples/shop", check=True)
         eventually("the embedded member serves clients", lambda: self.run("ls", "/"))
         self.probe = Probe(bed.stalls, bed.new_path("stalls"), process.child.pid, _member_thread(process), self.ports["client"])
         bed.callback(self.probe.kill)
         self.probe.wait_until_measuring()
+        self.probe.watch_file_calls(trace)
 
     def run(self, *arguments: str) -> str:
         return output(QUORATE, f"--endpoint=http://127.0.0.1:{self.ports['client']}", *arguments)

@@ -56,7 +56,7 @@ GATEWAY_ROUTES = (
 )
 ADMIN_ROUTES = ("/metrics", "/api/v1/status", "/api/v1/sessions", "/readyz?verbose")
 COMMANDS = ("status", "top", "du /", "ls /wide", "session list", "locks list", "service list", "job list")
-WORDS = ("srvr", "stat", "mntr", "cons", "dump", "wchs", "wchc", "wchp", "dirs", "hash")
+WORDS = ("srvr", "stat", "mntr", "cons", "dump", "wchs", "wchc", "wchp", "conf", "dirs", "hash")
 
 
 def gateway(bed: Testbed) -> None:
