@@ -143,6 +143,8 @@ fn zkcli_sees_the_same_tree_after_an_import_from_zookeeper() -> Result<()> {
     let mut command = process::command()?;
     command.args(["serve", "--zoo-cfg", &new.file().display().to_string()]);
     let mut new_server = Process::start(command, &new.log())?;
+    let created = quorate(&["init", "--endpoint", &client, "--auth", SUPER])?;
+    ensure!(created.status.success(), "{created:?}");
     new.wait_until_it_serves(&mut new_server)?;
 
     let source = format!("zookeeper://127.0.0.1:{}/", old.port);

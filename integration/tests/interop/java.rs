@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::{
-    options,
+    cold_start, options,
     program::{Program, listed_queue, source},
 };
 
@@ -383,6 +383,14 @@ fn curator_session_fails_over_with_its_ephemerals_and_watches() {
             cluster.start(home).await?;
             cluster.all_ready().await?;
         }
+
+        ask(&mut java, "watch /once", "watching").await?;
+        cold_start(cluster).await?;
+        observer.retry(|| observer.set("/once", "").or_create().into_future()).await?;
+        let event = ask(&mut java, "event", "event ").await?;
+        ensure!(event == "NodeCreated /once", "{event}");
+        ensure!(ask(&mut java, "session", "session ").await? == session, "the cold start changed the session");
+        ensure!(observer.exists("/mine").await?.is_some(), "the cold start removed the ephemeral node");
         end(java).await?;
         close(observer).await
     });

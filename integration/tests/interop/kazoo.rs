@@ -14,7 +14,7 @@ use quorate_recipes::Mutex;
 use tokio::time::timeout;
 
 use crate::{
-    options,
+    cold_start, options,
     program::{Program, listed_queue, source},
 };
 
@@ -149,6 +149,9 @@ fn kazoo_session_fails_over_with_its_ephemerals_and_watches() {
             cluster.start(at).await?;
             cluster.all_ready().await?;
         }
+        cold_start(cluster).await?;
+        program.tell("killed all").await?;
+        program.says("moved").await?;
         program.tell("end").await?;
         program.succeeds().await?;
         Ok(())

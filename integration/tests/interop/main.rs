@@ -21,9 +21,28 @@ mod spring_reference;
 mod tls;
 mod tls_problems;
 
-use quorate_integration::cluster::Options;
+use anyhow::{Result, ensure};
+use quorate_integration::{
+    cluster::{Cluster, Options},
+    ensemble::Ensemble as _,
+    eventually::{SOON, eventually},
+};
 
 /// Options that enable all four-letter words.
 fn options() -> Options {
     Options { arguments: vec!["--four-letter-words".into(), "*".into()], ..Options::default() }
+}
+
+/// Kills and restarts all members, which then skip zxids.
+async fn cold_start(cluster: &mut Cluster) -> Result<()> {
+    let before = cluster.status(1).await?.zxid;
+    cluster.kill_all().await?;
+    cluster.start_all().await?;
+    cluster.all_ready().await?;
+    let jumped = eventually("the zxid has jumped", SOON, async || {
+        let after = cluster.status(1).await?.zxid;
+        ensure!(before > 1 << 50 && after > before + 100_000, "it went from {before} to {after}");
+        Ok(())
+    });
+    Ok(jumped.await?)
 }

@@ -7,7 +7,7 @@ use zookeeper_client::{
     Acls, AddWatchMode, Client, CreateMode, Error, EventType, LockOptions, LockPrefix, MultiWriteError, SessionState,
 };
 
-use crate::options;
+use crate::{cold_start, options};
 
 async fn client(doors: &str) -> Result<Client> {
     Ok(Client::connector().with_session_timeout(std::time::Duration::from_secs(10)).connect(doors).await?)
@@ -123,6 +123,13 @@ fn zookeeper_client_session_fails_over_with_its_ephemerals_and_watches() {
             };
             timeout(SOON, gone).await.context("the other session does not end")??;
         }
+
+        let (_, once) = client.check_and_watch_stat("/once").await?;
+        cold_start(cluster).await?;
+        let other = self::client(&cluster.zookeeper_addresses()).await?;
+        other.create("/once", b"", &CreateMode::Ephemeral.with_acls(Acls::anyone_all())).await?;
+        let event = timeout(SOON, once.changed()).await.context("its watch does not fire after a cold start")?;
+        ensure!(event.event_type == EventType::NodeCreated, "{event:?}");
         ensure!(client.session_id() == session, "the session changed");
         Ok(())
     });

@@ -90,6 +90,10 @@ impl Server {
         command.args(["--ensemble", &format!("1=127.0.0.1:{peer}"), "--peer-addr", &format!("127.0.0.1:{peer}")]);
         command.args(["--client-addr", &format!("127.0.0.1:{client}"), "--admin-addr", &format!("127.0.0.1:{admin}")]);
         command.args(["--zookeeper-addr", &format!("127.0.0.1:{port}")]);
+        // This command waits for the member to start.
+        let mut init = process::command()?;
+        init.args(["init", "--endpoint", &format!("127.0.0.1:{client}"), "--auth", SUPER]);
+        let _init = Process::start(init, &directory.path().join("log"))?;
         Self::start("quorate", command, port, directory)
     }
 
