@@ -1,4 +1,4 @@
-"""Members that start in turn with the deployment guide's command bootstrap at the highest feature level."""
+"""Members that start in turn with the deployment guide's command wait for `quorate init`, and get the highest feature level."""
 
 import json
 import re
@@ -28,8 +28,12 @@ def check(image: Path) -> None:
         host.start("q1", members["q1"])
         host.start("q2", members["q2"])
         log = host.directory / "q1.log"
-        eventually("two members bootstrap or wait for the third", lambda: re.search(r"(?m)^ready|not bootstrapping", log.read_text()))
+        eventually("the log names the next command", lambda: "quorate init" in log.read_text())
+        credentials = ["--tls-ca=/keys/ca.pem", "--tls-cert=/keys/operator.pem", "--tls-key=/keys/operator-key.pem"]
+        init = shlex.split(documented("deploying.md", "quorate init"))[1:]
+        host.start("init", Container(new_address(), [*init, "--endpoint=https://q1:7101", *credentials], {}, {"/keys": keys}))
         host.start("q3", members["q3"])
+        assert host.wait("init") == 0, "`quorate init` did not wait for the third member"
 
         tls = ssl.create_default_context(cafile=keys / "ca.pem")
         tls.load_cert_chain(keys / "operator.pem", keys / "operator-key.pem")
@@ -42,7 +46,6 @@ def check(image: Path) -> None:
 
         eventually("all members are ready", lambda: [read(name, "/readyz") for name in members])
         initial = level()
-        credentials = ["--tls-ca=/keys/ca.pem", "--tls-cert=/keys/operator.pem", "--tls-key=/keys/operator-key.pem"]
         finish = Container(new_address(), ["upgrade", "finish", "--endpoint=https://q1:7101", *credentials], {}, {"/keys": keys})
         eventually("the level is the highest", lambda: host.run(finish))
         assert initial == level(), f"the ensemble bootstrapped at feature level {initial} instead of {level()}"

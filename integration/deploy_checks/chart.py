@@ -137,7 +137,9 @@ def check() -> None:
     check_lock_warnings()
     check_notes_name_what_is_off()
     check_backup_identity()
+    check_init()
     check_trusted_clock()
+    check_separate_restore()
     check_scraper()
     check_older_kubernetes()
     check_alert_tests()
@@ -258,6 +260,26 @@ def check_clients() -> None:
     for kind in ["StatefulSet", "DaemonSet"]:
         assert find(one, kind) == find(two, kind), f"a further client restarts the {kind}"
     say("each client gets the best endpoint that it can use, and restarts no server")
+
+
+def check_init() -> None:
+    def jobs(values: str) -> list[Document]:
+        return [item for item in render(values) if item["kind"] == "Job" and "-init-" in item["metadata"]["name"]]
+
+    (job,) = jobs("")
+    assert "annotations" not in job["metadata"], "a hook would deadlock with --wait"
+    assert job["metadata"]["name"] != jobs("image.tag=next")[0]["metadata"]["name"], "`kubectl apply` cannot change a Job"
+    assert not jobs("members.replicas=0") and not jobs("recovery.member=1"), "the Job runs during a restore or recovery"
+    assert all(item["metadata"]["name"] != "quorate-initialized" for item in render("")), "an uninstall deletes the marker"
+    say("an ordinary Job creates the ensemble, except during a restore or recovery")
+
+
+def check_separate_restore() -> None:
+    for is_separate in [False, True]:
+        values = f"backup.claimName=backups,recovery.member=1,recovery.backupFile=a,recovery.separate={json.dumps(is_separate)}"
+        job = find(parse(template(values, only="recovery.yaml")), "Job")
+        assert ("--separate" in job["spec"]["template"]["spec"]["containers"][0]["args"]) == is_separate
+    say("the recovery Job restores a separate copy only on request")
 
 
 def check_trusted_clock() -> None:

@@ -1,5 +1,6 @@
 """Starts the services of the Compose file as processes. Python's HTTP server stands in for the nginx image."""
 
+import functools
 import json
 import shutil
 import socket
@@ -32,13 +33,16 @@ class Project:
             mounts[volume["target"]] = path = self.engine.volume(Path(volume["source"]).name)
             if volume["type"] == "bind":
                 shutil.copytree(volume["source"], path, dirs_exist_ok=True)
-        return Container(self.addresses[name], service.get("command") or IMAGE_COMMAND, service["environment"], mounts)
+        return Container(self.addresses[name], service.get("command") or IMAGE_COMMAND, service.get("environment", {}), mounts)
 
     def up(self, *names: str) -> None:
         for name in names:
             self.engine.start(name, self.container(name))
         for name in names:
-            self.engine.wait_healthy(self.container(name))
+            if name == "init":
+                assert self.engine.wait(name) == 0, "the service init has failed"
+            else:
+                self.engine.wait_healthy(self.container(name))
 
     def published(self, port: int) -> tuple[str, int]:
         """Where a port of the host leads."""
@@ -58,7 +62,9 @@ def check(image: Path) -> None:
         project = Project(containers)
         ports = [port for service in project.services.values() for port in service.get("ports", [])]
         assert all(port["host_ip"] == "127.0.0.1" for port in ports), "an unauthenticated port is public"
-        project.up(*MEMBERS)
+        waits_for_init = project.services["web-sidecar"]["depends_on"]["init"]["condition"] == "service_completed_successfully"
+        assert waits_for_init and project.services["init"]["restart"] == "no", "`up --wait` fails when init exits"
+        project.up("init", *MEMBERS)
         project.up("web-sidecar")
         project.quorate(7101, "create", "/kept", "original")
         say("Compose: the members form an ensemble")
@@ -72,6 +78,27 @@ def check(image: Path) -> None:
         eventually("the new volume has the data", lambda: project.quorate(7101, "get", "/kept").strip() == "original")
         eventually("the member votes again", lambda: project.quorate(7101, "set", "/later", "written"))
         say("Compose: the ensemble survives losing a volume")
+        check_lost_volumes(project)
+
+
+def check_lost_volumes(project: Project) -> None:
+    containers = project.engine
+    containers.kill("quorate-1", "quorate-2", "web-sidecar")
+    for name in MEMBERS:
+        containers.erase(name.replace("quorate", "data"))
+        containers.start(name, project.container(name))
+    for name in MEMBERS:
+        eventually(f"{name} is live", functools.partial(get, project.addresses[name], 7301, "/livez"))
+    project.up("init")
+    for name in MEMBERS:
+        readiness = output("curl", "--silent", "--noproxy", "*", f"http://{project.addresses[name]}:7301/readyz")
+        assert "quorate init" in readiness, f"{name} does not wait: {readiness}"
+    say("Compose: after a loss of the members' volumes, init creates no empty ensemble")
+
+    containers.erase("init")
+    project.up("init")
+    project.quorate(7101, "create", "/kept")
+    say("Compose: without any volume, it starts again")
 
 
 def check_example(project: Project) -> None:

@@ -72,6 +72,8 @@ def start_servers(host: Engine, keys: Path) -> dict[str, Container]:
         host.publish(servers[name].address, [name])
     for name, server in servers.items():
         host.start(name, server)
+    credentials = ["--tls-ca=/keys/ca.pem", "--tls-cert=/keys/operator.pem", "--tls-key=/keys/operator-key.pem"]
+    host.run(servers["q1"], ["/quorate", "init", "--endpoint=https://q1:7101", *credentials])
     for server in servers.values():
         host.wait_healthy(server)
     return servers

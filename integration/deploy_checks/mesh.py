@@ -36,6 +36,7 @@ def check(binary: Path) -> None:
         flags = ["--id=1", f"--ensemble=1={POD}:{PORTS['peer']}", "--data-dir=data", "--tls-authority=authority.pem"]
         flags += [f"--{name}-addr=[::]:{port}" for name, port in PORTS.items()]
         with Process(Path(directory, "member.log"), binary, "serve", *flags, cwd=directory):
+            operate(binary, Path(directory), "init")
             eventually("the member is ready", lambda: b"200 OK" in exchange(LOOPBACK, "admin", b"GET /readyz HTTP/1.0\r\n\r\n"))
             admit_local(binary, Path(directory))
             check_plaintext()
@@ -45,8 +46,12 @@ def check(binary: Path) -> None:
 
 def admit_local(binary: Path, keys: Path) -> None:
     (keys / "policy.toml").write_text(documented_local_policy())
+    operate(binary, keys, "access", "apply", keys / "policy.toml")
+
+
+def operate(binary: Path, keys: Path, *arguments: str | Path) -> None:
     operator = [f"--tls-ca={keys}/ca.pem", f"--tls-cert={keys}/operator.pem", f"--tls-key={keys}/operator-key.pem"]
-    output(binary, "access", "apply", keys / "policy.toml", f"--endpoint=https://localhost:{PORTS['client']}", *operator)
+    output(binary, *arguments, f"--endpoint=https://localhost:{PORTS['client']}", *operator)
 
 
 def check_plaintext() -> None:

@@ -4,6 +4,7 @@ import json
 import re
 import tempfile
 
+from .chart import run_rule_tests
 from .tools import BIN, DEPLOY, output, say
 
 PROMTOOL = BIN / "promtool"
@@ -40,3 +41,17 @@ def check_rules() -> None:
         json.dump({"groups": [{"name": "panels", "rules": rules}]}, panels)
         panels.flush()
         output(PROMTOOL, "check", "rules", panels.name)
+    check_write_rate()
+
+
+def check_write_rate() -> None:
+    (expression,) = (text for text in dashboard_expressions() if "quorate_zxid" in text)
+    expression = expression.replace("$__rate_interval", "5m").replace("$job", "q").replace("$instance", "a")
+    series = [{"series": 'quorate_zxid{job="q",instance="a"}', "values": "0+60x9 1900000000000000+60x9"}]
+    one_per_second = [{"labels": '{job="q",instance="a"}', "value": 1}]
+    expected = [
+        {"expr": f"round({expression})", "eval_time": time, "exp_samples": samples}
+        for time, samples in {"9m": one_per_second, "11m": [], "19m": one_per_second}.items()
+    ]
+    run_rule_tests([], "1m", [{"input_series": series, "promql_expr_test": expected}])
+    say("the dashboard does not count a jump of the zxid as writes")

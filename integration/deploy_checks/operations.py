@@ -106,10 +106,11 @@ def deploy(scenario: Scenario) -> None:
         command = re.sub(r"(--id |-addr 10\.0\.0\.)1", rf"\g<1>{member}", first)
         hosts.serve(member, f"{command} {FEED}")
     scenario.set_members(1, 2, 3)
-    hosts.wait_ready(1, 2, 3)
     hosts.run(documented("deploying.md", "quorate tls issue operator"))
     for start in ["export QUORATE_TLS_CA", "export QUORATE_ENDPOINT"]:
         hosts.env.update(re.findall(r"(\w+)=(\S+)", documented("deploying.md", start)))
+    hosts.run(documented("deploying.md", "quorate init"))
+    hosts.wait_ready(1, 2, 3)
     hosts.run(documented("deploying.md", "quorate member list"))
 
     hosts.run(documented("observers.md", "quorate tls issue observer"))
@@ -351,10 +352,27 @@ def lose_quorum(scenario: Scenario) -> None:
     scenario.expect_no_other_alert("the loss of leaders and of the quorum")
 
 
+def lose_disks(scenario: Scenario) -> None:
+    """Every member is running and can be scraped, but waits with an empty disk."""
+    hosts = scenario.hosts
+    for member in scenario.members:
+        hosts.kill(member)
+        output("find", hosts.disk(member), "-mindepth", "1", "-delete")
+    for member in scenario.members:
+        hosts.start(member)
+    waiting = f'count(quorate_ready{{job="{MEMBERS}"}} == 0 and quorate_voters == 0) == {len(scenario.members)}'
+    scenario.expect("Prometheus scrapes the empty members", lambda: scenario.prometheus.query(waiting), 30)
+    # An alert that the empty members had resolved would be gone after a minute of the rules' time.
+    time.sleep(60 / SPEEDUP)
+    scenario.expect_alert("QuorateUnavailable", f'job="{MEMBERS}"', within=10)
+    scenario.expect_check("all disks are empty", FAULT, through=[1])
+    scenario.expect_no_other_alert("the loss of all disks")
+
+
 def main(binary: Path) -> None:
     routine = [deploy, deploy_workers, restart_members, replace_observer, change_members, finish_routine]
     incidents = [start_expiring_observer, break_workers, provoke_warnings, expect_worker_alerts, fail_second_team]
-    incidents += [fill_tree, kill_member, pause_leaders, lose_quorum]
+    incidents += [fill_tree, kill_member, pause_leaders, lose_quorum, lose_disks]
     say(f"the durations and ranges of the rules are divided by {SPEEDUP}")
     directory = Path(tempfile.mkdtemp())
     hosts = Hosts(binary, directory, CUT_OFF_WORKER)

@@ -55,12 +55,18 @@ def check_unit(installed: Path) -> None:
     output("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
 
 
+def initialize(installed: Path) -> None:
+    """Runs the README's commands."""
+    script = re.findall(r"(?m)^quorate tls issue operator\nquorate init .*", (DEPLOY / "README.md").read_text())[0]
+    path = f"PATH={installed}/usr/bin:{os.environ['PATH']}"
+    output("env", "-C", installed / "etc/quorate", path, "sh", "-ec", script.replace("q1.example.com", "localhost"))
+
+
 def start(installed: Path) -> str:
     """Returns the member's metrics."""
     say("a member as the unit starts it, with the settings edited as they say")
     settings = installed / "etc/quorate/quorate.toml"
     text = settings.read_text().replace("#id = 1", "id = 1").replace('#1 = "q1.example.com', '1 = "localhost')
-    text = re.sub(r"#join = .*", 'join = ["localhost:7201"]', text)
     for path in ["/var/lib/quorate", "/etc/quorate", "/run/quorate"]:
         text = text.replace(f'"{path}', f'"{installed}{path}')
     settings.write_text(text)
@@ -88,6 +94,7 @@ def start(installed: Path) -> str:
 
         notify = {"NOTIFY_SOCKET": str(installed / "notify"), "WATCHDOG_USEC": "400000"}
         member = subprocess.Popen([*command, "--log-level=error"], env=os.environ | notify, umask=int(unit["UMask"], 8))
+        initialize(installed)
         told("READY=1")
         told("WATCHDOG=1")
         output(command[0], "create", "/local", f"--endpoint=unix://{client_socket}")

@@ -130,7 +130,7 @@ def check_jobs() -> None:
     values = "serviceAccountName=shared,podLabels.team=a,jobs.podAnnotations.inject=no,members.nodeSelector.pool=a"
     for missing in ["", ",jobs.resources=null"]:
         jobs = [item["spec"]["template"] for item in render(values + missing) if item["kind"] == "Job"]
-        assert {job["spec"]["serviceAccountName"] for job in jobs} == {"quorate-authority", "quorate-issuer"}
+        assert {job["spec"]["serviceAccountName"] for job in jobs} == {"quorate-authority", "quorate-issuer", "quorate-init"}
         for job in jobs:
             assert job["metadata"]["labels"]["team"] == "a" and job["metadata"]["annotations"] == MESH_ANNOTATIONS | {"inject": "no"}
             assert job["spec"]["nodeSelector"] == {"pool": "a"}

@@ -30,6 +30,7 @@ def check(image: Path) -> None:
         for name, command in commands.items():
             with (host.directory / f"{name}.log").open("w") as log:
                 host.processes[name] = subprocess.Popen([*enter(address), *command], stdout=log, stderr=log)
+        output(*enter(address), host.binary, "init")
 
         def curl(url: str, *options: str) -> str:
             return output(*enter(address), "curl", "--silent", "--fail-with-body", "--noproxy", "*", url, *options)
