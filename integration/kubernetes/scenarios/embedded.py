@@ -39,6 +39,8 @@ def deploy(site: Installation) -> None:
     file.write_text(yaml.safe_dump_all(documents))
     site.rename_policy("embedded/rollout-guard.yaml")
     assert "Warning" not in site.sh("kubectl apply -f deploy/embedded")
+    eventually("the pods are running", lambda: [pod["status"]["phase"] for pod in site.members.pods("orders").values()] == ["Running"] * 3)
+    site.sh(re.findall(r"`(kubectl exec .*?)`", text)[0].replace("/orders", "/shop"))
     site.members.wait_for(REPLICAS)
     site.sh("quorate tls issue operator; export QUORATE_TLS_CA=ca.pem QUORATE_TLS_CERT=operator.pem QUORATE_TLS_KEY=operator-key.pem")
 

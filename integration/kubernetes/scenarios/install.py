@@ -99,6 +99,15 @@ def own_secrets(site: Installation) -> None:
     assert "Succeeded" in site.follow("Install", "helm test")
 
 
+def own_operators(site: Installation) -> None:
+    """The chart creates an ensemble of one member in a restricted namespace, although it has no operator's certificate."""
+    site.create_namespace()
+    site.members.restrict()
+    site.install({"operators": ["x509:CN=ann,O=Acme"], "members": {"initial": 1}})
+    site.members.get("configmap", "quorate-initialized")
+    assert list(site.members.ready("quorate")) == ["quorate-1"]
+
+
 def helm_template(site: Installation) -> None:
     """A first installation from `helm template`, as with Argo CD. Prometheus can scrape it."""
     site.create_namespace()
@@ -183,7 +192,7 @@ def plain_manifests(site: Installation) -> None:
     site.sh(r"""
         cd deploy/kubernetes
         sed -i -e 's/^#\(patches\|  \)/\1/' -e 's|newName: |&registry.example.com/|' kustomization.yaml
-        sed -i 's|image: quorate|image: registry.example.com/quorate|' observers/daemonset.yaml
+        sed -i 's|image: quorate|image: registry.example.com/quorate|' init.yaml observers/daemonset.yaml
         cd ../..
     """)
     site.rename_policy("kubernetes/rollout-guard.yaml")

@@ -150,10 +150,11 @@ def upgrade(site: Installation) -> None:
     site.check_out(ROOT)
     site.provide_command(images.binary("quorate"))
     upgrade_to(load, images.VERSION)
-    assert finish_upgrade(load) == (9, 9)
+    site.members.get("configmap", "quorate-initialized")
+    assert finish_upgrade(load) == (9, 10)
 
     upgrade_to(load, next_tag)
-    assert finish_upgrade(load) == (9, 9)
+    assert finish_upgrade(load) == (10, 10)
     assert site.members.secret("quorate-authority") == authority
 
 

@@ -168,6 +168,62 @@ def recovery(site: Installation) -> None:
     say("backups continue under a policy that does not name their identity, which is no operator, and old ones are deleted")
 
 
+def all_volumes_lost(site: Installation) -> None:
+    """Without its volumes, no restart, upgrade or reinstall starts an empty ensemble, and a restore brings the data back."""
+    site.create_namespace()
+    site.members.create_claim("backups")
+    site.install(NO_DNS_DELAY | {"backup": {"enabled": True, "claimName": "backups"}})
+    site.become_operator()
+    site.operator("quorate create /kept original")
+    (backup,) = back_up(site, run=0)
+
+    delete_claims = "kubectl delete pvc -l app.kubernetes.io/name=quorate"
+    site.sh(f"kubectl scale {MEMBERS} --replicas 0; {delete_claims}; kubectl scale {MEMBERS} --replicas 3")
+    require_waiting(site, "the loss of all volumes")
+    site.sh("kubectl delete pod -l app.kubernetes.io/name=quorate")
+    require_waiting(site, "a restart")
+    site.upgrade({"backup": {"keep": 3}})
+    require_waiting(site, "an upgrade")
+    site.sh(f"helm uninstall quorate --wait; {delete_claims}")
+    assert "quorate-initialized" in site.sh("helm install quorate $CHART -f values.yaml"), "the notes do not explain the wait"
+    require_waiting(site, "a reinstall")
+
+    def restore() -> None:
+        site.sh(site.manual.block("Recover from quorum loss").rpartition("recovery recovery")[0])
+        site.sh(delete_claims)
+        site.sh(re.sub(r"quorate-backup-\S+\.snapshot", backup, site.manual.block("Restore a backup")))
+        site.members.wait_for(MEMBERS)
+        wait_for_init(site)
+        assert "original" in site.operator("quorate get /kept", member=3)
+
+    restore()
+    say("a restore brings the data back")
+    site.sh("kubectl delete configmap quorate-initialized")
+    restore()
+    site.members.get("configmap", "quorate-initialized")
+    say("without the ConfigMap, as in a new cluster, the Job finds the restored data and records that")
+
+    site.follow("Start again with an empty ensemble")
+    site.operator("quorate create /kept")
+    say("the manual's commands start an empty ensemble on purpose")
+
+
+def wait_for_init(site: Installation) -> None:
+    site.sh("kubectl wait --for=condition=complete --timeout=2m job -l app.kubernetes.io/name=quorate-init")
+
+
+def require_waiting(site: Installation, after: str) -> None:
+    def is_waiting(member: int) -> bool:
+        return "quorate init" in failure_of(lambda: site.sh(f"kubectl exec quorate-{member} -- /quorate check ready"))
+
+    wait_for_init(site)
+    eventually("every member waits", lambda: all(map(is_waiting, [1, 2, 3])))
+    # Long enough for the members to find each other and hold several elections.
+    time.sleep(15)
+    assert all(map(is_waiting, [1, 2, 3])) and not site.members.ready("quorate"), f"an ensemble has started after {after}"
+    say(f"the members wait after {after}")
+
+
 def enforce_policy(site: Installation) -> None:
     """Applies an access policy that grants the chart's own clients nothing."""
     (site.home / "policy.toml").write_text('mode = "on"\n[web]\nwho = ["token:web"]\nread = ["/"]\n')
