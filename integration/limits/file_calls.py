@@ -25,7 +25,8 @@ def traced(directory: Path) -> list[str | Path]:
 class FileCalls:
     """The calls that a thread of a `traced` command makes from now on."""
 
-    def __init__(self, directory: Path, thread: int) -> None:
+    def __init__(self, directory: Path, thread: int, ignored: Path | None) -> None:
+        self._ignored = (*IN_MEMORY, bytes(ignored)) if ignored else IN_MEMORY
         self._trace = directory / f"thread.{thread}"
         self._offset = 0
         self.take()
@@ -39,4 +40,4 @@ class FileCalls:
         complete = text[: text.rfind(b"\n") + 1]
         self._offset += len(complete)
         calls = filter(None, map(CALL.match, complete.splitlines()))
-        return {f"{call['name'].decode()} {call['target'].decode()}" for call in calls if not call["target"].startswith(IN_MEMORY)}
+        return {f"{call['name'].decode()} {call['target'].decode()}" for call in calls if not call["target"].startswith(self._ignored)}

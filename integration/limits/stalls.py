@@ -58,9 +58,9 @@ class Probe:
         self.wait_for_ping()
         assert self._statistics.read_text() != before, "the measured thread does not serve the client port"
 
-    def watch_file_calls(self, trace: Path) -> None:
+    def watch_file_calls(self, trace: Path, ignored: Path | None = None) -> None:
         """Ends the startup of a server that is `traced` into this directory."""
-        self._file_calls = FileCalls(trace, self._thread)
+        self._file_calls = FileCalls(trace, self._thread, ignored)
 
     def wait_for_ping(self) -> None:
         """Waits until a ping that was sent after this call has been answered."""

@@ -32,14 +32,16 @@ class EmbeddedMember:
             "MANAGEMENT_SERVER_PORT": "-1",
         }
         trace = bed.new_path("trace")
-        process = Process(bed.new_path("shop.log"), *ON_ONE_THREAD, *traced(trace), SHOP, env=env, cwd=ROOT / "examples/shop")
+        log = bed.new_path("shop.log")
+        process = Process(log, *ON_ONE_THREAD, *traced(trace), SHOP, env=env, cwd=ROOT / "examples/shop")
         bed.callback(process.kill)
         subprocess.run([SHOP, "quorate-init"], env=env, cwd=ROOT / "examples/shop", check=True)
         eventually("the embedded member serves clients", lambda: self.run("ls", "/"))
         self.probe = Probe(bed.stalls, bed.new_path("stalls"), process.child.pid, _member_thread(process), self.ports["client"])
         bed.callback(self.probe.kill)
         self.probe.wait_until_measuring()
-        self.probe.watch_file_calls(trace)
+        # The member logs through the service's subscriber, which writes on the calling thread.
+        self.probe.watch_file_calls(trace, ignored=log)
 
     def run(self, *arguments: str) -> str:
         return output(QUORATE, f"--endpoint=http://127.0.0.1:{self.ports['client']}", *arguments)

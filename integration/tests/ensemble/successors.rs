@@ -46,7 +46,7 @@ async fn restore(cluster: &mut Cluster, file: &str) -> Result<()> {
     cluster.started(1).await
 }
 
-/// Kills member 1, and replaces its data with a backup. The other members must not have a quorum.
+/// Kills member 1, and replaces its data with a backup. The other members must be down.
 async fn restore_without_start(cluster: &mut Cluster, file: &str) -> Result<()> {
     cluster.kill(1).await?;
     cluster.wipe(1).await?;
@@ -75,7 +75,9 @@ fn restored_ensemble_ignores_the_member_list_of_an_old_member_which_then_stops()
         let file = back_up(cluster).await?;
         cluster.kill(2).await?;
         cluster.wipe(2).await?;
+        cluster.kill(3).await?;
         restore_without_start(cluster, &file).await?;
+        cluster.start(3).await?;
         // The empty disk meets the old ensemble first.
         cluster.start(2).await?;
         let (code, output) = command(cluster, &[2], "init").await?;
@@ -103,9 +105,11 @@ fn restored_ensemble_ignores_the_member_list_of_an_old_member_which_then_stops()
 fn backup_restored_onto_one_member_by_mistake_does_not_stop_the_others() {
     on_processes(with_operator(3), async |cluster| {
         let file = back_up(cluster).await?;
-        // The restore is possible only because member 3 is down at that moment.
+        // The restore is possible only because the others are down at that moment.
+        cluster.kill(2).await?;
         cluster.kill(3).await?;
         restore_without_start(cluster, &file).await?;
+        cluster.start(2).await?;
         cluster.start(3).await?;
         cluster.all_ready().await?;
 
@@ -298,7 +302,7 @@ fn empty_disks_wait_for_the_survivor() {
 }
 
 #[test]
-fn restore_is_refused_until_the_old_ensemble_has_no_quorum() {
+fn restore_is_refused_until_the_old_members_have_stopped() {
     on_processes(with_operator(3), async |cluster| {
         let file = back_up(cluster).await?;
         let dir = cluster.data(1).with_file_name("restored");
@@ -314,7 +318,7 @@ fn restore_is_refused_until_the_old_ensemble_has_no_quorum() {
         ensure!(is_named(1) && is_named(2) && !is_named(3), "{message}");
         ensure!(!dir.join("identity").exists(), "the refused restore has left data");
 
-        cluster.kill(2).await?;
+        cluster.kill_all().await?;
         // Like a load balancer without a backend, it accepts connections and then closes them.
         let target = free_address().to_string();
         let _proxy = Proxy::start(&cluster.peer_address(2).to_string(), &target, Link::default()).await?;

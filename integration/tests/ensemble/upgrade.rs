@@ -57,7 +57,7 @@ mode = "off"
 local = { who = ["local"], write = ["/"] }
 "#;
 
-/// The feature level is not raised, so every machine can also roll back.
+/// Every machine can roll back until the feature level is raised. The service of the release outlives that.
 #[test]
 #[ignore = "scripts/released runs it"]
 fn rolling_upgrade_and_rollback_lose_no_write_and_no_lock() {
@@ -74,7 +74,7 @@ fn rolling_upgrade_and_rollback_lose_no_write_and_no_lock() {
         let locks = HeldLocks::acquire(cluster).await?;
         let replicas = Replicas::start(cluster, &released_program("QUORATE_RELEASED_REPLICA")?).await?;
 
-        for binary in [&current, &released] {
+        for binary in [&current, &released, &current] {
             // The observer comes first, so that each version of it runs under voters of the other.
             for id in cluster.ids().into_iter().rev() {
                 let step = format!("after machine {id} changed to {}", binary.display());
@@ -85,6 +85,15 @@ fn rolling_upgrade_and_rollback_lose_no_write_and_no_lock() {
                 ensure!(show_policy(cluster, id, &released).await? == policy, "the access policy differs {step}");
             }
         }
+
+        let before = cluster.status(1).await?.zxid;
+        let finished = done(&["upgrade", "finish", "--endpoint", &cluster.endpoint(1), "--auth", ROOT]).await?;
+        ensure!(finished["level_before"] == 9 && finished["level"] == 10, "{finished}");
+        let after = cluster.status(1).await?.zxid;
+        ensure!(before < 1 << 32 && after > 1 << 50, "the zxid went from {before} to {after}");
+        creators.more(100).await?;
+        locks.check().await.context("after the upgrade was finished")?;
+        replicas.check().await.context("after the upgrade was finished")?;
 
         replicas.finish().await?;
         locks.release().await?;

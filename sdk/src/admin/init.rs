@@ -55,13 +55,16 @@ impl Admin {
         let id = RandomState::new().hash_one(()).max(1);
         within_shared(async {
             let began = Instant::now();
+            let mut is_created = false;
             loop {
-                let error = match self.advance_initialization(id).await {
+                let progress = self.advance_initialization(id).await;
+                is_created |= matches!(progress, Ok(Progress::Forming));
+                let error = match progress {
                     Ok(Progress::Preempted) => return Ok(false),
                     Ok(Progress::Serving) => return Ok(true),
-                    Ok(Progress::Forming) => Error::Timeout { op: "initialize", after: wait, ambiguous: true },
-                    Err(error @ Error::Unreachable { .. }) => error,
-                    Err(error) => return Err(error),
+                    Err(error @ Error::Unreachable { .. }) if !is_created => error,
+                    Err(error) if !is_created => return Err(error),
+                    Ok(Progress::Forming) | Err(_) => Error::Timeout { op: "initialize", after: wait, ambiguous: true },
                 };
                 if began.elapsed() >= wait {
                     return Err(error);

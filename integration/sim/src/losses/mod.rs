@@ -51,7 +51,7 @@ struct Losses<'a> {
     has_changed_members: bool,
     /// The ids of all ensembles so far.
     ensembles: BTreeSet<u64>,
-    /// Whether an operator's request may have created an ensemble that has not appeared yet.
+    /// Whether the operator wants a new ensemble, which has not appeared yet.
     is_requested: bool,
 }
 
@@ -96,7 +96,7 @@ impl Losses<'_> {
             self.fail(&HOSTS, &HOSTS).await?;
             self.members.set_wanted(&self.listed);
             self.has_changed_members = false;
-            self.is_requested = false;
+            self.is_requested = true;
             self.start().await?;
             self.observe_for(OUTAGE).await?;
 
@@ -112,7 +112,6 @@ impl Losses<'_> {
 
     /// Starts concurrent requests through different members, and lets a fault hit them. Returns whether that loses disks.
     async fn interrupted_init(&mut self) -> Result<bool> {
-        self.is_requested = true;
         let mut requests = JoinSet::new();
         for id in self.listed.iter().filter(|id| **id == self.plan.members || self.random.bool()) {
             let admin = self.members.admin(&[*id])?;
@@ -121,7 +120,7 @@ impl Losses<'_> {
         if self.random.u8(..4) == 0 {
             let created = requests.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
             ensure!(
-                created.iter().filter(|created| **created).count() == 1,
+                created.iter().filter(|created| **created).count() <= 1,
                 "concurrent requests returned {created:?}"
             );
             return Ok(false);

@@ -1,8 +1,13 @@
 //! `quorate init`: creates a new ensemble.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs, io,
+    path::{self, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
+use quorate::Error;
 use serde_json::json;
 
 use crate::{
@@ -55,9 +60,14 @@ impl Init {
         };
         let failed =
             |error| Failure::new(Exit::Refused, format!("cannot use the marker {}: {error}", marker.display()));
+        if marker.is_dir() {
+            return Err(failed(io::ErrorKind::IsADirectory.into()));
+        }
         if fs::exists(&marker).map_err(failed)? {
             return request.report(false);
         }
+        // An ensemble without its marker would be created again after the loss of its disks.
+        tempfile::tempfile_in(path::absolute(&marker).map_err(failed)?.with_file_name("")).map_err(failed)?;
         let created = request.send().await?;
         fs::File::create(&marker).and_then(|file| file.sync_all()).map_err(failed)?;
         request.report(created)
@@ -67,7 +77,15 @@ impl Init {
 impl Request {
     /// Returns whether it has created the ensemble.
     pub(crate) async fn send(&self) -> Result<bool, Failure> {
-        Ok(self.ensemble.admin()?.initialize(self.wait).await?)
+        self.ensemble.admin()?.initialize(self.wait).await.map_err(|error| match error {
+            Error::Timeout { after, .. } => {
+                Failure::new(Exit::TimedOut, format!("created the ensemble, but it is incomplete after {after:?}"))
+                    .next("run `quorate status` to see which members are not ready")
+            }
+            Error::Unreachable { .. } => Failure::from(error)
+                .next("start all members in --ensemble, and check --endpoint; with TLS, connect as an operator"),
+            error => error.into(),
+        })
     }
 
     pub(crate) fn report(&self, created: bool) -> Result<(), Failure> {

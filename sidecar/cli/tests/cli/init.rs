@@ -72,7 +72,7 @@ fn tls(name: &str) -> [String; 3] {
 fn assert_waits(members: &mut Members, id: u16) {
     let admin = members.admin(id);
     let member = members.running[usize::from(id) - 1].as_mut().unwrap();
-    member.logged("no ensemble was found; for a first installation, run `quorate init`");
+    member.logged("waiting with an empty data directory: for a first installation, run `quorate init`");
     let (code, body) = http_get(&admin, "/readyz").unwrap();
     assert_eq!(code, 503, "{body}");
     for command in ["`quorate init`", "`quorate recover`", "`quorate snapshot restore`"] {
@@ -162,6 +162,9 @@ fn marker_keeps_a_repeated_command_from_replacing_a_lost_ensemble() {
         assert!(said.code == Some(0) && dir.path().join(name).exists(), "{said:?}");
         serde_json::from_str::<Value>(&said.out).unwrap()
     };
+    for unusable in ["missing/marker", "."] {
+        run(init(&endpoint).args(["--marker", unusable]).current_dir(&dir)).refused(1, "cannot use the marker");
+    }
     let unreachable = run(init(&endpoint).args(["--wait", "100ms", "--marker", "first"]).current_dir(&dir));
     assert!(unreachable.code == Some(4) && !dir.path().join("first").exists(), "{unreachable:?}");
 

@@ -5,7 +5,7 @@
 
 mod beginning;
 mod file;
-mod old_members;
+pub(super) mod old_members;
 mod survivor;
 
 use std::{
@@ -160,7 +160,7 @@ pub async fn verify(source: impl Into<Source>) -> Result<Contents, BackupError> 
 }
 
 /// Creates the data directory of a new ensemble's first member from a backup. The directory must be empty.
-/// A replacement fails if a quorum of the old ensemble may still be available.
+/// A replacement fails if a member of the old ensemble is running.
 ///
 /// # Cancel safety
 /// Leaves an empty directory.

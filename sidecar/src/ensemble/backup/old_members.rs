@@ -18,14 +18,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A proxy without a server behind it closes a connection within this time. A member waits longer for a request.
 const PROXY_CLOSES_WITHIN: Duration = Duration::from_secs(1);
 
-/// Fails if a quorum of the members in a backup is running.
+/// Fails if any member in a backup is running. It may form a quorum with members that were added since.
 pub(super) async fn check_restore(members: &Addresses) -> Result<(), BackupError> {
     let running = running(members, None).await;
-    if running.len() <= members.len() / 2 {
+    if running.is_empty() {
         return Ok(());
     }
     Err(BackupError::Refused(format!(
-        "cannot restore the backup while a quorum of its members is running: {}; stop them, even if they have lost \
+        "cannot restore the backup while some of its members are running: {}; stop them, even if they have lost \
          their data, or pass --separate for a test copy",
         running.join(", ")
     )))
@@ -49,10 +49,13 @@ pub(super) async fn check_recovery(survivor: MemberId, members: &Addresses) -> R
 /// Describes the members that are running.
 async fn running(members: &Addresses, except: Option<MemberId>) -> Vec<String> {
     let others = members.iter().filter(|(member, _)| Some(**member) != except);
-    let asked = others.map(|(member, address)| async move {
-        let mut socket = timeout(CONNECT_TIMEOUT, connect(address, std::future::ready)).await.ok()?.ok()?;
-        let is_closed = matches!(timeout(PROXY_CLOSES_WITHIN, socket.read_u8()).await, Ok(Err(_)));
-        (!is_closed).then(|| format!("{member} ({address})"))
-    });
+    let asked = others
+        .map(|(member, address)| async move { is_listening(address).await.then(|| format!("{member} ({address})")) });
     join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Whether a server listens at this address, even if it is too slow to respond.
+pub(crate) async fn is_listening(address: &str) -> bool {
+    let Ok(Ok(mut socket)) = timeout(CONNECT_TIMEOUT, connect(address, std::future::ready)).await else { return false };
+    !matches!(timeout(PROXY_CLOSES_WITHIN, socket.read_u8()).await, Ok(Err(_)))
 }

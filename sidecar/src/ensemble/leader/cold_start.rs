@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_tree::{CLOCK_LEVEL, MemberId, Op, Tree, Zxid};
 use tokio::time::{sleep, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::queue::LeaderHandle;
 use crate::{
@@ -53,14 +53,22 @@ impl ColdStart {
         if is_established.await.is_err() || self.replica.read(Tree::level) < CLOCK_LEVEL {
             return;
         }
-        let clock_ms = loop {
+        let clocks = loop {
             match self.read_clocks().await {
-                Some(clocks) => break agreed_clock(clocks),
+                Some(clocks) => break clocks,
                 None => sleep(self.timing.retry()).await,
             }
         };
+        let clock_ms = agreed_clock(clocks.clone());
         let zxid = Zxid::at(clock_ms);
-        info!(%zxid, "advancing the zxid to the members' clocks after a cold start");
+        if zxid <= self.replica.read(Tree::zxid) {
+            return warn!(
+                clocks_ms = ?clocks,
+                "the clocks are behind the stored zxid, so fencing tokens can repeat if the disks were returned to an \
+                 earlier state; check the members' clocks"
+            );
+        }
+        info!(%zxid, clocks_ms = ?clocks, "advancing the zxid to the members' clocks after a cold start");
         // If the proposal is dropped, the term or the member is ending, which also ends the wait.
         self.leader.propose_own(term, vec![Op::AdvanceZxid { clock_ms }]).await;
         _ = self.replica.applied().wait_for(|applied| applied.zxid >= zxid).await;

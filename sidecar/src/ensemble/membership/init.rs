@@ -8,13 +8,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::{join, join_all};
-use openraft::BasicNode;
-use quorate_proto::peer::EnsembleId;
+use openraft::{BasicNode, errors::RaftError};
+use quorate_proto::peer::{EnsembleId, Greeting};
 use quorate_tree::MemberId;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
 use crate::ensemble::{
+    backup::old_members::is_listening,
     config::Timing,
     error::{IsObserver, Stopped},
     identity::MemberIdentity,
@@ -32,6 +33,10 @@ pub(crate) enum InitError {
          or replaces damaged data; check its log"
     )]
     Awaits(MemberId),
+    #[error("member {member} does not support feature level {level}; upgrade it, or lower --initial-feature-level")]
+    Older { member: MemberId, level: u32 },
+    #[error("a server at a --join address may have data, but does not respond: {0}")]
+    Silent(String),
     #[error("a member of an existing ensemble has just been in contact; check --ensemble and --join")]
     Contacted,
     #[error(transparent)]
@@ -43,7 +48,11 @@ pub(crate) enum InitError {
 impl InitError {
     /// Whether a retry can succeed without a change of the settings.
     pub(crate) fn is_temporary(&self) -> bool {
-        !matches!(self, Self::Peer(LinkError::Refused { .. }) | Self::Awaits(_) | Self::Observer(_))
+        match self {
+            Self::Peer(error) => !matches!(error, LinkError::Refused { .. }),
+            Self::Silent(_) | Self::Contacted => true,
+            Self::Awaits(_) | Self::Older { .. } | Self::Observer(_) | Self::Stopped(_) => false,
+        }
     }
 }
 
@@ -55,6 +64,8 @@ pub(crate) struct Initializer {
     pub(crate) links: Links,
     pub(crate) sockets: PeerSockets,
     pub(crate) join: Vec<String>,
+    /// The feature level of a new ensemble.
+    pub(crate) level: u32,
     pub(crate) timing: Timing,
     pub(crate) tasks: TaskTracker,
 }
@@ -85,10 +96,9 @@ impl Initializer {
         }
         let links = self.links.all();
         let listed = join_all(links.values().map(|link| link.handshake(None)));
-        // These servers need not respond, because they may be added only later.
-        let others = ask_at(&self.join, &self.identity, &self.sockets, self.timing.lease());
+        let others = join_all(self.join.iter().map(|address| self.ask_seed(address)));
         let (listed, others) = join(listed, others).await;
-        let responses = listed.iter().flatten().chain(others.iter().flatten());
+        let responses = listed.iter().flatten().chain(others.iter().flatten().flatten());
         if let Some(existing) = responses.map(|response| response.ensemble_id).find(|id| *id != 0) {
             return Ok(Some(existing));
         }
@@ -96,11 +106,28 @@ impl Initializer {
             return Err(InitError::Awaits(self.identity.member()));
         }
         for (member, response) in links.keys().zip(listed) {
-            if response?.awaits_members {
+            let response = response?;
+            if response.awaits_members {
                 return Err(InitError::Awaits(*member));
             }
+            if response.level_max < self.level {
+                return Err(InitError::Older { member: *member, level: self.level });
+            }
         }
+        others.into_iter().try_for_each(|responses| responses.map(drop))?;
         if self.identity.sightings().has_seen_joined() { Err(InitError::Contacted) } else { Ok(None) }
+    }
+
+    /// Returns the handshakes of the servers at a `--join` address. There may be none, because they are added only later.
+    async fn ask_seed(&self, address: &String) -> Result<Vec<Greeting>, InitError> {
+        let responses = ask_at([address], &self.identity, &self.sockets, self.timing.lease()).await;
+        if let Some(Err(reason)) = responses.first()
+            && responses.iter().all(Result::is_err)
+            && is_listening(address).await
+        {
+            return Err(InitError::Silent(reason.clone()));
+        }
+        Ok(responses.into_iter().flatten().collect())
     }
 
     /// Makes this member the only voter of the ensemble `id`, unless a leader or another request has claimed its disk.
@@ -113,14 +140,18 @@ impl Initializer {
         let creation = self.tasks.spawn(async move {
             if identity.claim(id) {
                 info!(%member, ensemble = format_args!("{id:016x}"), "creating a new ensemble");
-                if let Err(error) = raft.initialize(BTreeMap::from([(member.0.into(), BasicNode::new(address))])).await
-                {
-                    debug!(%error, "continuing an earlier attempt to create the ensemble");
+                match raft.initialize(BTreeMap::from([(member.0.into(), BasicNode::new(address))])).await {
+                    Ok(()) => {}
+                    Err(RaftError::APIError(error)) => {
+                        debug!(%error, "continuing an earlier attempt to create the ensemble")
+                    }
+                    // The member logs the cause, and exits.
+                    Err(RaftError::Fatal(_)) => return Err(Stopped),
                 }
                 identity.let_vote();
             }
-            identity.ensemble_id()
+            Ok(identity.ensemble_id())
         });
-        creation.await.map_err(|_aborted| Stopped)
+        creation.await.map_err(|_aborted| Stopped)?
     }
 }

@@ -72,24 +72,27 @@ impl Joining {
                 _ = self.initializer.create(rand::random()).await;
             }
             sleep(self.timing.lease()).await;
-            if self.identity.may_bootstrap() && self.identity.ensemble_id() == 0 && logged != Some(has_found) {
-                self.log_wait(has_found);
-                logged = Some(has_found);
+            if let Some(advice) = self.advice(has_found).filter(|advice| logged != Some(*advice)) {
+                warn!(member = %self.identity.member(), "waiting with an empty data directory: {advice}");
+                logged = Some(advice);
             }
         }
     }
 
-    fn log_wait(&self, has_found: bool) {
-        let member = self.identity.member();
-        if !has_found {
-            warn!(%member, "waiting with an empty data directory, and no ensemble was found; {EMPTY_DISK}");
-        } else if self.identity.known().now().members.len() == 2 {
+    /// What an operator has to do, unless a leader is going to admit this disk or `finder.rs` reports the wait.
+    fn advice(&self, has_found: bool) -> Option<&'static str> {
+        if !self.identity.may_bootstrap() || self.identity.ensemble_id() != 0 {
+            None
+        } else if has_found {
             // Replacing a voter's disk needs a majority, and with two members that includes the lost disk.
-            warn!(
-                %member,
-                "cannot join with an empty data directory: a two-member ensemble has no quorum to replace a disk; \
-                 restore this member's data, or run `quorate recover` on the other member"
-            );
+            (self.identity.known().now().members.len() == 2).then_some(
+                "a two-member ensemble has no quorum to replace a disk; restore this member's data, or run `quorate \
+                 recover` on the other member",
+            )
+        } else if self.identity.sightings().has_seen_joined() {
+            Some("an ensemble exists, but --ensemble does not lead to it; restart with its members in --join")
+        } else {
+            Some(EMPTY_DISK)
         }
     }
 }

@@ -187,6 +187,7 @@ impl Member {
             links: links.clone(),
             sockets: sockets.clone(),
             join: config.join.clone(),
+            level: config.initial_level,
             timing,
             tasks: tasks.clone(),
         });

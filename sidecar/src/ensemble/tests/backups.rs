@@ -155,12 +155,13 @@ async fn two_ensembles_from_one_backup_share_no_id_and_no_zxid() {
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
-async fn restore_next_to_a_quorum_of_the_old_members_must_be_separate() {
+async fn restore_next_to_an_old_member_must_be_separate() {
     let mut original = Cluster::started(3).await;
     let (_dir, file) = back_up(&original).await;
     let copy = Cluster::new(1);
     let first = FirstMember { member: MemberId(1), peers: copy.peers.clone() };
     let original_id = original.member(1).status().ensemble_id;
+    original.kill(2).await;
     original.kill(3).await;
 
     let refused = restore(&copy, &file).await.unwrap_err().to_string();
@@ -170,7 +171,7 @@ async fn restore_next_to_a_quorum_of_the_old_members_must_be_separate() {
     let separate = backup::restore(&file, dir.path(), &first, Purpose::Separate, ClockPolicy::Check).await.unwrap();
     assert_ne!(separate.ensemble_id >> 32, original_id >> 32, "the copy could supersede the original");
 
-    original.kill(2).await;
+    original.kill(1).await;
     assert_eq!(restore(&copy, &file).await.unwrap().ensemble_id >> 32, original_id >> 32);
     original.stop().await;
 }

@@ -69,6 +69,20 @@ async fn request_changes_nothing_while_a_member_is_down_or_has_another_list() {
 }
 
 #[quorate_testkit::test(worker_threads = 2)]
+async fn request_changes_nothing_if_a_member_does_not_support_the_level() {
+    let mut cluster = Cluster::new(2);
+    cluster.start(2).await;
+    cluster.initial_level = LEVEL_MAX + 1;
+    cluster.start(1).await;
+
+    let result = cluster.member(1).ensemble.initialize_when_possible().await;
+
+    assert!(matches!(result, Err(InitError::Older { member: MemberId(2), .. })), "{result:?}");
+    assert_empty(&cluster);
+    cluster.stop().await;
+}
+
+#[quorate_testkit::test(worker_threads = 2)]
 async fn one_surviving_disk_prevents_a_new_ensemble() {
     let mut cluster = Cluster::started(3).await;
     for member in [1, 2] {
@@ -83,6 +97,21 @@ async fn one_surviving_disk_prevents_a_new_ensemble() {
     for member in 1..=3 {
         assert!(!cluster.initialize(member).await, "member {member}");
     }
+    cluster.stop().await;
+}
+
+#[quorate_testkit::test(worker_threads = 2)]
+async fn join_address_prevents_a_new_ensemble_only_while_a_server_listens_there() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let paused = std::net::TcpListener::bind(&address).unwrap();
+    let mut cluster = Cluster { join: vec![address], ..Cluster::new(1) };
+    cluster.start(1).await;
+
+    let result = cluster.member(1).ensemble.initialize(7).await;
+    assert!(matches!(result, Err(InitError::Silent(_))), "{result:?}");
+
+    drop(paused);
+    assert!(cluster.initialize(1).await);
     cluster.stop().await;
 }
 

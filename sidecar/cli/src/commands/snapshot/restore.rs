@@ -22,7 +22,7 @@ use crate::{
 ///
 /// Writes the data directory of the first member. Start that member first, then the others with empty data directories;
 /// they replicate from it. All sessions in the backup are expired, and new fencing tokens are greater than all earlier
-/// ones. The command fails while a quorum of the backup's members is running.
+/// ones. The command fails while any of the backup's members is running.
 ///
 /// The new ensemble grants no lock and creates no other ephemeral node until the longest session timeout has passed, because
 /// clients of the old ensemble may still hold leases. Everything returns to its state in the backup: tokens revoked since
