@@ -45,7 +45,7 @@ async fn member_without_quorum_serves_read_only_clients_until_quorum_returns() {
         new_session(),
         ConnectRequest { read_only: None, ..new_session() },
         ConnectRequest { read_only: Some(true), ..writer.resumption() },
-        ConnectRequest { last_zxid_seen: 1 << 40, ..reader() },
+        ConnectRequest { last_zxid_seen: 1 << 60, ..reader() },
     ] {
         assert!(Client::connect(&address, &request).await.is_none(), "{request:?}");
     }

@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use quorate_sidecar::testing::TestEnsemble;
+use quorate_sidecar::{Settings, testing::TestEnsemble};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -17,6 +17,9 @@ use crate::{
     timeouts,
 };
 
+/// The digest of `super:secret`.
+const SUPER_DIGEST: &str = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=";
+
 /// A member with more data than a pipe can buffer, and a directory to work in.
 struct Setup {
     ensemble: TestEnsemble,
@@ -25,11 +28,12 @@ struct Setup {
 
 impl Setup {
     fn new() -> Self {
+        Self::with(|settings| settings.auth.super_digest = SUPER_DIGEST.parse().ok())
+    }
+
+    fn with(change: fn(&mut Settings)) -> Self {
         let ensemble = Runtime::new().unwrap().block_on(async {
-            // The digest of super:secret.
-            let builder = timeouts::ensemble(1)
-                .settings(|settings| settings.auth.super_digest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=".parse().ok());
-            let ensemble = builder.start().await.unwrap();
+            let ensemble = timeouts::ensemble(1).settings(change).start().await.unwrap();
             let client = timeouts::client(ensemble.endpoints()).connect().await.unwrap();
             client.create("/large").data(vec![7u8; 900_000]).await.unwrap();
             ensemble
@@ -127,7 +131,11 @@ fn the_pipe_in_the_manual_keeps_the_previous_backup_if_save_fails() {
 fn a_clock_that_is_behind_the_data_must_be_confirmed() {
     use quorate_testkit::peers;
 
-    let mut setup = Setup::new();
+    // At this level, the zxid follows the clock only after a restore, so each of the two checks can fail alone.
+    let mut setup = Setup::with(|settings| {
+        settings.auth.super_digest = SUPER_DIGEST.parse().ok();
+        settings.ensemble.initial_feature_level = 9;
+    });
     assert_eq!(run(&mut setup.snapshot("save file")).code, Some(0));
     setup.ensemble.kill(1);
     let late = |line: &str| {

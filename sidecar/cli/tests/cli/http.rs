@@ -156,10 +156,11 @@ async fn operator_actions_are_audited_once_from_http_and_the_command_line() {
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let actions = lines.filter(|line| line["op"] != "session").map(|line| {
         assert!(line["times"].is_null(), "{line}");
-        let [op, about, result] = ["op", "about", "result"].map(|field| line[field].as_str().unwrap());
+        let [op, about, result] = ["op", "about", "result"].map(|field| line[field].as_str().unwrap_or("-"));
         format!("{op} {about} {result}").replace(" done", "")
     });
     let expected = [
+        "initialize -",
         "run_job /jobs/report",
         &format!("evict_lock /lock {first}"),
         "set_instance_status orders/a OUT_OF_SERVICE",

@@ -377,7 +377,7 @@ fn waiting_warns_of_keys_that_no_replica_binds() {
 
     let old = json!({
         "application": "orders", "profiles": [], "contexts": ["/config/orders"], "host": "old", "pid": 1,
-        "revision": u32::MAX, "rejected": [],
+        "revision": 1_u64 << 60, "rejected": [],
     });
     fixture.block_on(fixture.client.create("/config-status/orders/old").data(old.to_string()).ephemeral()).unwrap();
     assert_exit(&fixture.run_line("set orders typo=1 --wait"), 0, "except perhaps 1 that did not report");
@@ -510,7 +510,7 @@ fn reports_and_instances_of_another_application_do_not_decide_about_an_edit() {
     let fixture = Fixture::start();
     fixture.out(&["set", "orders", "pool.max=1"]);
     let _pool = fixture.replica("prod", Duration::ZERO, 1);
-    let future = 1_000_000_000;
+    let future = 1 << 60;
     let rejected = json!([{"prefix": "", "revision": future, "applied_revision": 0, "reason": "no"}]);
     fixture.report("rejecting", "/config/orders", future, &rejected);
     fixture.report("silent", "/config/orders", 0, &json!([]));
