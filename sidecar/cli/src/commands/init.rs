@@ -1,6 +1,7 @@
 //! `quorate init`: creates a new ensemble.
 
 use std::{
+    fmt::Display,
     fs, io,
     path::{self, PathBuf},
     time::Duration,
@@ -45,12 +46,20 @@ pub(crate) struct Request {
     ensemble: Ensemble,
 }
 
+/// What a command that succeeds has found or done.
+pub(crate) enum Outcome<'a> {
+    Created,
+    HasData,
+    /// This marker shows that the ensemble was created earlier.
+    Marked(&'a dyn Display),
+}
+
 impl Init {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let Self { marker, request } = self;
         let Some(marker) = marker else {
-            if request.send().await? {
-                return request.report(true);
+            if let created @ Outcome::Created = request.send().await? {
+                return request.report(created);
             }
             return Err(Failure::new(
                 Exit::AlreadyInitialized,
@@ -64,20 +73,19 @@ impl Init {
             return Err(failed(io::ErrorKind::IsADirectory.into()));
         }
         if fs::exists(&marker).map_err(failed)? {
-            return request.report(false);
+            return request.report(Outcome::Marked(&marker.display()));
         }
         // An ensemble without its marker would be created again after the loss of its disks.
         tempfile::tempfile_in(path::absolute(&marker).map_err(failed)?.with_file_name("")).map_err(failed)?;
-        let created = request.send().await?;
+        let outcome = request.send().await?;
         fs::File::create(&marker).and_then(|file| file.sync_all()).map_err(failed)?;
-        request.report(created)
+        request.report(outcome)
     }
 }
 
 impl Request {
-    /// Returns whether it has created the ensemble.
-    pub(crate) async fn send(&self) -> Result<bool, Failure> {
-        self.ensemble.admin()?.initialize(self.wait).await.map_err(|error| match error {
+    pub(crate) async fn send(&self) -> Result<Outcome<'static>, Failure> {
+        let created = self.ensemble.admin()?.initialize(self.wait).await.map_err(|error| match error {
             Error::Timeout { after, .. } => {
                 Failure::new(Exit::TimedOut, format!("created the ensemble, but it is incomplete after {after:?}"))
                     .next("run `quorate status` to see which members are not ready")
@@ -85,14 +93,18 @@ impl Request {
             Error::Unreachable { .. } => Failure::from(error)
                 .next("start all members in --ensemble, and check --endpoint; with TLS, connect as an operator"),
             error => error.into(),
-        })
+        })?;
+        Ok(if created { Outcome::Created } else { Outcome::HasData })
     }
 
-    pub(crate) fn report(&self, created: bool) -> Result<(), Failure> {
-        Ok(match self.ensemble.output {
-            Format::Json => output::json(&json!({ "created": created })),
-            Format::Table if created => output::line("created the ensemble"),
-            Format::Table => output::line("nothing to do: the ensemble was created earlier"),
+    pub(crate) fn report(&self, outcome: Outcome<'_>) -> Result<(), Failure> {
+        Ok(match (self.ensemble.output, outcome) {
+            (Format::Json, outcome) => output::json(&json!({ "created": matches!(outcome, Outcome::Created) })),
+            (Format::Table, Outcome::Created) => output::line("created the ensemble"),
+            (Format::Table, Outcome::HasData) => output::line("nothing to do: a member already has data"),
+            (Format::Table, Outcome::Marked(marker)) => output::line(format!(
+                "nothing to do: the marker {marker} exists; if the members have lost their data, restore a backup"
+            )),
         }?)
     }
 }

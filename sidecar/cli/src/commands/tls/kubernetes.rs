@@ -98,12 +98,12 @@ impl Release {
         let config_maps = format!("/api/v1/namespaces/{}/configmaps", self.namespace);
         let name = format!("{}-initialized", self.name);
         if get(&format!("{config_maps}/{name}")).await?.is_some() {
-            return init.report(false);
+            return init.report(init::Outcome::Marked(&name));
         }
-        let created = init.send().await?;
+        let outcome = init.send().await?;
         let marker = json!({ "metadata": { "name": name, "labels": { MANAGED_BY: "quorate" } } });
         request("POST", &config_maps, Some(&marker)).await.map_err(api_failure)?;
-        init.report(created)
+        init.report(outcome)
     }
 
     /// Never replaces the Secret: the API server rejects a second creation, even from a concurrent Job.
