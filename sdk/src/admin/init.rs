@@ -51,7 +51,7 @@ impl Admin {
     ///
     /// If the future is dropped, the ensemble may still be created.
     pub async fn initialize(&self, wait: Duration) -> Result<bool> {
-        // The id tells this call's ensemble from another one after a lost reply. The operating system seeds the hasher.
+        // The id distinguishes this call's ensemble from another one after a lost reply. The operating system seeds the hasher.
         let id = RandomState::new().hash_one(()).max(1);
         within_shared(async {
             let began = Instant::now();
