@@ -36,6 +36,11 @@ for line in sys.stdin:
         one = held[word[1]] = lock(*word)
         print("asks")
         print("holds" if one.acquire(timeout=120) else "does not get it")
+    elif do == "check":
+        # The first step of acquire(), which "again" then skips.
+        one = held[word[1]] = lock(*word)
+        one._ensure_path()
+        print("checked")
     elif do == "again":
         print("holds" if held[word[1]].acquire(timeout=120) else "does not get it")
     elif do == "release":

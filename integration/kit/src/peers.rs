@@ -30,6 +30,8 @@ pub const OPENSSL: &str = "openssl";
 pub const EXAMPLES: &str = "examples";
 /// A TLS client in Go, compiled.
 pub const GO_TLS: &str = "go_tls";
+/// A program with the lock of go-zookeeper, compiled.
+pub const GO_ZOOKEEPER: &str = "go_zookeeper";
 /// libfaketime, which overrides a program's clock.
 pub const FAKETIME: &str = "faketime";
 /// A conda environment with nginx.

@@ -5,7 +5,7 @@ use std::{path::PathBuf, process::Command, sync::OnceLock, time::Duration};
 use anyhow::{Context, Result, ensure};
 use quorate::{Client, LostReason};
 use quorate_integration::{
-    cluster::{Cluster, on_processes},
+    cluster::{Cluster, Options, on_processes},
     ensemble::Ensemble,
     eventually::{SOON, eventually},
     load::{close, connect},
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::{
-    cold_start, options,
+    at_level, cold_start, options,
     program::{Program, listed_queue, source},
 };
 
@@ -139,9 +139,20 @@ fn curator_and_its_recipes_work() {
 
 #[test]
 fn curators_mutex_and_ours_exclude_each_other() {
+    check_mutex(options(), "2");
+}
+
+/// The Rust contender has two nodes: one that Curator recognizes, and one that kazoo does.
+#[test]
+fn curators_mutex_and_ours_exclude_each_other_at_level_9() {
+    check_mutex(at_level(9), "3");
+}
+
+/// `nodes` is the number of participants that Curator lists for its own contender and ours.
+fn check_mutex(options: Options, nodes: &str) {
     let command = curator();
 
-    on_processes(options(), async |cluster| {
+    on_processes(options, async |cluster| {
         let mut java = serving(cluster, command).await?;
         let client = native(cluster).await?;
         let mutex = Mutex::new(&client, "/mixed/mutex")?;
@@ -154,8 +165,7 @@ fn curators_mutex_and_ours_exclude_each_other() {
         let waiting = mutex.lock();
         let mut waiting = std::pin::pin!(async { waiting.await });
         ensure!(timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "both clients hold the lock");
-        // The Rust contender has two nodes: one that Curator recognizes, and one that kazoo does.
-        ensure!(ask(&mut java, "participants /mixed/mutex", "participants ").await? == "3", "Rust is not listed");
+        ensure!(ask(&mut java, "participants /mixed/mutex", "participants ").await? == nodes, "Rust is not listed");
         let queue = listed_queue(cluster, "/mixed/mutex").await?;
         let is_address = queue[0]["name"].as_str().is_some_and(|name| name.parse::<std::net::IpAddr>().is_ok());
         ensure!(is_address && queue[0]["holds"] == true && queue[1]["pid"] == std::process::id(), "{queue}");
@@ -216,10 +226,10 @@ fn curators_leader_latch_and_our_election_elect_one_leader() {
 }
 
 #[test]
-fn curators_leader_selector_excludes_our_locks_and_our_elections_step_down_for_it() {
+fn curators_leader_selector_excludes_our_locks_and_our_elections_step_down_for_it_at_level_9() {
     let command = curator();
 
-    on_processes(options(), async |cluster| {
+    on_processes(at_level(9), async |cluster| {
         let mut java = serving(cluster, command).await?;
         let client = native(cluster).await?;
 

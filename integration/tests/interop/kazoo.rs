@@ -14,7 +14,9 @@ use quorate_recipes::Mutex;
 use tokio::time::timeout;
 
 use crate::{
-    cold_start, options,
+    cold_start,
+    java::ask,
+    options,
     program::{Program, listed_queue, source},
 };
 
@@ -120,6 +122,43 @@ fn kazoo_reuses_its_lock_on_a_path_that_quorate_created() {
         kazoo.says("holds").await?;
         kazoo.tell("end").await?;
         kazoo.succeeds().await?;
+        close(client).await
+    });
+}
+
+#[test]
+fn kazoo_gets_its_lock_after_the_path_that_it_checked_was_deleted() {
+    let peer = peers::find(peers::KAZOO);
+
+    let options =
+        Options { members: 1, arguments: vec!["--reap-period-ms".into(), "100".into()], ..Options::default() };
+    on_processes(options, async |cluster| {
+        let mut kazoo = Program::start("kazoo", python(&peer, "kazoo/locks.py", &[&cluster.zookeeper_addresses()]))?;
+        kazoo.says("ready").await?;
+        let client = connect(cluster.endpoints(), cluster.tick() * 20).await?;
+        let is_reaped = async |path: &str| {
+            ensure!(client.exists(path).await?.is_none(), "{path} exists");
+            Ok(())
+        };
+
+        for kind in ["Lock", "ReadLock", "WriteLock", "Election"] {
+            let root = format!("/{kind}");
+            let path = format!("{root}/key");
+            let mutex = Mutex::new(&client, &path)?;
+            let guard = mutex.lock().await?;
+            ask(&mut kazoo, &format!("check {kind} {path}"), "checked").await?;
+            guard.release().await?;
+            eventually("the path and its parent are deleted", SOON, || is_reaped(&root)).await?;
+
+            ask(&mut kazoo, &format!("again {kind} {path}"), "holds").await?;
+            ensure!(mutex.try_lock().await?.is_none(), "two holders: {kind}");
+            ask(&mut kazoo, &format!("release {kind} {path}"), "released").await?;
+
+            // A lock that is reused starts by listing its path, so the restored path must stay.
+            Mutex::new(&client, "/own/key")?.lock().await?.release().await?;
+            eventually("the reaper has run", SOON, || is_reaped("/own")).await?;
+            ask(&mut kazoo, &format!("again {kind} {path}"), "holds").await?;
+        }
         close(client).await
     });
 }

@@ -3,12 +3,15 @@
 //! `.ci/peers` fetches the clients. If one is missing, its tests fail.
 
 mod company;
+mod contenders;
 mod counter;
 mod differential;
+mod emptied_keys;
 mod import;
 mod java;
 mod kazoo;
 mod languages;
+mod matrix;
 mod nginx;
 mod program;
 mod race;
@@ -31,6 +34,11 @@ use quorate_integration::{
 /// Options that enable all four-letter words.
 fn options() -> Options {
     Options { arguments: vec!["--four-letter-words".into(), "*".into()], ..Options::default() }
+}
+
+/// Options for an ensemble that starts at a feature level. Below level 10, contenders have the names of Quorate 0.9.0.
+fn at_level(level: u32) -> Options {
+    Options { arguments: vec!["--initial-feature-level".into(), level.to_string()], ..Options::default() }
 }
 
 /// Kills and restarts all members, which then skip zxids.

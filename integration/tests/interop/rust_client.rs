@@ -1,16 +1,23 @@
 //! The third-party Rust crate `zookeeper-client`.
 
+use std::{pin::pin, time::Duration};
+
 use anyhow::{Context, Result, ensure};
-use quorate_integration::{cluster::on_processes, ensemble::Ensemble, eventually::SOON};
+use quorate_integration::{
+    cluster::{Options, on_processes},
+    ensemble::Ensemble,
+    eventually::SOON,
+    load::connect,
+};
 use tokio::time::timeout;
 use zookeeper_client::{
     Acls, AddWatchMode, Client, CreateMode, Error, EventType, LockOptions, LockPrefix, MultiWriteError, SessionState,
 };
 
-use crate::{cold_start, options};
+use crate::{at_level, cold_start, contenders::Ours, options};
 
 async fn client(doors: &str) -> Result<Client> {
-    Ok(Client::connector().with_session_timeout(std::time::Duration::from_secs(10)).connect(doors).await?)
+    Ok(Client::connector().with_session_timeout(Duration::from_secs(10)).connect(doors).await?)
 }
 
 #[test]
@@ -28,7 +35,7 @@ fn the_crate_zookeeper_client_works() {
         let (_, number) = one.create("/rust/s-", b"", &sequential).await?;
         ensure!(number.into_i64() == 0, "{number}");
         one.create("/rust/c", b"", &CreateMode::Container.with_acls(Acls::anyone_all())).await?;
-        let brief = CreateMode::Persistent.with_acls(Acls::anyone_all()).with_ttl(std::time::Duration::from_secs(100));
+        let brief = CreateMode::Persistent.with_acls(Acls::anyone_all()).with_ttl(Duration::from_secs(100));
         one.create("/rust/t", b"", &brief).await?;
         one.create("/rust/e", b"", &CreateMode::Ephemeral.with_acls(Acls::anyone_all())).await?;
         ensure!(one.list_ephemerals("/rust").await? == ["/rust/e"], "ephemerals");
@@ -81,13 +88,50 @@ fn the_crate_zookeeper_client_works() {
         // The crate's lock recipe.
         let options = LockOptions::new(Acls::anyone_all()).with_ancestor_options(open.clone())?;
         let held = one.lock(LockPrefix::new_curator("/rust/lock", "latch-")?, b"", options.clone()).await?;
-        let mut wanted = std::pin::pin!(two.lock(LockPrefix::new_curator("/rust/lock", "latch-")?, b"", options));
-        let soon = timeout(std::time::Duration::from_millis(200), &mut wanted).await;
+        let mut wanted = pin!(two.lock(LockPrefix::new_curator("/rust/lock", "latch-")?, b"", options));
+        let soon = timeout(Duration::from_millis(200), &mut wanted).await;
         ensure!(soon.is_err(), "both clients hold the lock");
         drop(held);
         timeout(SOON, wanted).await.context("the free lock was not granted")??;
         Ok(())
     });
+}
+
+/// Checks in both orders that the crate's lock with `prefix` and our recipe wait for each other.
+fn check_exclusion(level: u32, ours: Ours, prefix: impl Fn() -> Result<LockPrefix<'static>, Error>) {
+    const OBSERVED_FOR: Duration = Duration::from_millis(300);
+
+    on_processes(Options { members: 1, ..at_level(level) }, async |cluster| {
+        let theirs = client(&cluster.zookeeper_addresses()).await?;
+        let native = connect(cluster.endpoints(), cluster.tick() * 20).await?;
+
+        let guard = ours.acquire(&native, "/shared").await?;
+        let mut lock = pin!(theirs.lock(prefix()?, b"", Acls::anyone_all()));
+        ensure!(timeout(OBSERVED_FOR, &mut lock).await.is_err(), "the crate did not wait at level {level}");
+        guard.release().await?;
+        let held = timeout(SOON, lock).await.context("the free lock was not granted")??;
+
+        let mut acquire = pin!(ours.acquire(&native, "/shared"));
+        ensure!(timeout(OBSERVED_FOR, &mut acquire).await.is_err(), "Quorate did not wait at level {level}");
+        drop(held);
+        timeout(SOON, acquire).await.context("the free lock was not granted")??.release().await
+    });
+}
+
+/// The crate waits only for names that contain the name of its lock.
+#[test]
+fn zookeeper_clients_latch_and_our_election_exclude_each_other() {
+    for level in [9, 10] {
+        check_exclusion(level, Ours::Election, || LockPrefix::new_curator("/shared", "latch-"));
+    }
+}
+
+/// From level 10, the node of a mutex does not contain `lock-`, so the lock's name must be empty.
+#[test]
+fn zookeeper_clients_lock_without_a_name_and_our_mutex_exclude_each_other() {
+    for level in [9, 10] {
+        check_exclusion(level, Ours::Mutex, || LockPrefix::new_custom("/shared/lock-".into(), ""));
+    }
 }
 
 #[test]
