@@ -54,7 +54,8 @@ impl Case {
                 self.ours_first(client, peer).await
             }
         };
-        let numbers = timeout(SOON, run).await.context("the free lock was not granted")??;
+        // The other waits time out earlier, with their own messages.
+        let numbers = timeout(2 * SOON, run).await.context("the free lock was not granted")??;
         // Curator's elections leave in the background.
         self.queued(client, 0).await?;
         Ok(numbers)
