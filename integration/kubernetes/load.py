@@ -142,7 +142,7 @@ class Load:
         """Starts a pod that waits for the own lock of another, and returns its name."""
         name, lock = f"heir-of-{holder}", f"/locks/{holder}"
         self.shop.start_pod(name, self.pod(app, lock) | {"nodeName": node})
-        eventually(f"{name} is waiting", lambda: self.site.operator(f"quorate ls {lock}").count("-lock-") == 2)
+        eventually(f"{name} is waiting", lambda: self.site.operator(f"quorate ls {lock}").count("__lock__") == 2)
         return name
 
     def handover_time(self, holder: str) -> float:

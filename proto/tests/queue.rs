@@ -132,3 +132,73 @@ fn predecessor_is_named_only_between_adjacent_entries_of_a_mutex() {
     let incompatible = "_c_00000000-0000-4000-8000-000000000000-latch-0000000000".to_owned();
     assert_eq!(predecessor(&[incompatible, name(1, "lock-")], "lock-"), "");
 }
+
+/// The name that the server gives a single node.
+fn single(role: Role, at: usize) -> String {
+    let prefix = Single { role, id: &format!("{:032}", 99 - at), description: "" }.prefix();
+    let writer = if role == Role::Latch { format!("__WRIT__{at:010}") } else { String::new() };
+    format!("{at:010}{prefix}{at:010}{writer}__lock__{at:010}")
+}
+
+fn turn_of(name: &str, names: &[String]) -> quorate_proto::v1::Turn {
+    Queue::new(names).turn(prefix_of(name), &TurnRequest { nodes: 1, limit: 3, ..TurnRequest::default() }, 0)
+}
+
+#[test]
+fn single_nodes_are_granted_by_their_roles() {
+    let granted = |roles: &[Role]| -> Vec<usize> {
+        let names: Vec<_> = roles.iter().enumerate().map(|(at, role)| single(*role, at)).collect();
+        (0..names.len()).filter(|at| turn_of(&names[*at], &names).state() == State::Granted).collect()
+    };
+
+    assert_eq!(granted(&[Role::Latch, Role::Mutex, Role::Selector, Role::Reader]), [0]);
+    assert_eq!(granted(&[Role::Reader, Role::Reader, Role::Writer, Role::Reader]), [0, 1]);
+    assert_eq!(granted(&[Role::OnePermit; 4]), [0, 1, 2]);
+    assert_eq!(granted(&[Role::OnePermit, Role::Mutex, Role::OnePermit]), [0]);
+}
+
+#[test]
+fn both_layouts_share_a_queue() {
+    let old = "_c_6d4e5121-6c17-8023-8f7b-8922f8b70cae-lock-0000000001".to_owned();
+    let names = [single(Role::Mutex, 0), old, SECOND.to_owned(), single(Role::Mutex, 3)];
+
+    let turns = [0, 1, 3].map(|at| turn_of(&names[at], &names));
+
+    assert_eq!(turns.each_ref().map(|turn| turn.ahead), [0, 1, 2]);
+    assert_eq!(turns.each_ref().map(|turn| &*turn.predecessor), ["", &names[0], &names[1]]);
+}
+
+#[test]
+fn no_other_client_is_incompatible_with_a_single_node() {
+    for role in [Role::Mutex, Role::Selector, Role::Latch, Role::Writer, Role::Reader] {
+        for other in ["_c_x-lock-", "_c_x-latch-", "_c_x-__READ__", "_c_x-__WRIT__", "fe__lock__", "fe__rlock__"] {
+            let names = [single(role, 0), format!("{other}0000000001")];
+            let turn = turn_of(&names[0], &names);
+            assert_eq!((turn.state(), &*turn.incompatible), (State::Granted, ""), "{names:?}");
+        }
+    }
+}
+
+#[test]
+fn single_node_is_found_by_its_prefix_until_it_is_removed() {
+    let name = single(Role::Latch, 7);
+    let prefix = prefix_of(&name);
+    let mut queue = Queue::new([&name, &single(Role::Latch, 8)]);
+
+    assert!(has_prefix(&name, prefix) && has_prefix(&name, "0000000007") && !has_prefix(&name, "l"));
+    assert_eq!(queue.names(prefix).map(|name| &**name).collect::<Vec<_>>(), [&name]);
+    assert_eq!(queue.remove(&name).len(), 1);
+    assert_eq!(queue.names(prefix).count(), 0);
+}
+
+#[test]
+fn names_that_merely_contain_a_label_are_not_those_of_a_recipe() {
+    let recipes = ["_c_x-lock-", "_c_x-latch-", "_c_x-lease-", "lock-", "fe__lock__", "fe__rlock__", "_c_x-__READ__"];
+    for prefix in recipes {
+        assert!(is_of_recipe(&format!("{prefix}0000000001")), "{prefix}");
+    }
+    assert!(is_of_recipe(&single(Role::Mutex, 1)));
+    for name in ["time-clock-1790000001", "block-0000000001", "door-lock-1790000001", "release-1790000001"] {
+        assert!(!is_of_recipe(name), "{name}");
+    }
+}

@@ -71,7 +71,7 @@ def watches(bed: Testbed) -> None:
         waiter = Rust(member, "/locks/contended")
         holder.acquire()
         waiter.request()
-        eventually("both contenders are queued", lambda: member.run("ls", "/locks/contended").count("-lock-") == 2)
+        eventually("both contenders are queued", lambda: member.run("ls", "/locks/contended").count("__lock__") == 2)
         holder.release()
         waiter.wait_for_grant()
         waiter.release()

@@ -37,7 +37,7 @@ def waiters(bed: Testbed) -> None:
         token = _acquire(caller, "busy").receive().expect_success()["token"]
         names = [f"waiter-{number}" for number in range(WAITING_LIMIT)]
         waiting = {name: _acquire(Caller(member), name, lock="busy", wait_ms=LONG_TIMEOUT_MS) for name in names}
-        eventually("all waiters are queued", lambda: member.run("ls", "/locks/busy").count("-lock-") == WAITING_LIMIT + 1)
+        eventually("all waiters are queued", lambda: member.run("ls", "/locks/busy").count("__lock__") == WAITING_LIMIT + 1)
         _acquire(caller, "excess", lock="busy", wait_ms=1000).receive().expect_refusal(str(WAITING_LIMIT))
         check_operations(member)
 

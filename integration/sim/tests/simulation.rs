@@ -181,6 +181,18 @@ fn an_early_handover_violates_no_guarantee_unless_it_overtakes_a_waiter() {
     assert!(verdict.contains(" fails after ") && verdict.contains(" was granted "), "{verdict}");
 }
 
+#[test]
+#[ignore = "slow: .ci/slow simulation"]
+fn a_mutex_passes_between_the_layouts_when_the_feature_level_rises() {
+    // These seeds start at the previous release's level, and raise it during the faults.
+    let outputs = ["1", "3", "8", "10"].map(|seed| simulate(&["--seed", seed, "--scenario", "handover"]));
+
+    for output in &outputs {
+        assert!(output.status.success(), "{}", text(output));
+    }
+    assert!(outputs.iter().any(|output| text(output).contains("a mutex passed between the two layouts")));
+}
+
 /// The member has not stored its vote for its successor.
 #[test]
 #[ignore = "second tier: long"]

@@ -136,6 +136,9 @@ pub struct Join {
     pub second: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub if_empty: bool,
+    /// From feature level 10.
+    #[prost(bool, tag = "3")]
+    pub single: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetData {
@@ -166,6 +169,9 @@ pub struct Delete {
     /// Whether the command leaves a wait queue. From feature level 7, and never in a multi.
     #[prost(bool, tag = "3")]
     pub leave: bool,
+    /// Whether `leave` also deletes the parent that was created with the node. From feature level 10.
+    #[prost(bool, tag = "4")]
+    pub with_parent: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Check {

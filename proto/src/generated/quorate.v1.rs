@@ -529,9 +529,9 @@ pub struct ChildrenRequest {
     /// list that exceeds the maximum reply size is rejected.
     #[prost(uint64, optional, tag = "4")]
     pub from: ::core::option::Option<u64>,
-    /// Lets the server omit the children whose names do not start with this. A session that may not
-    /// read the node receives those of them that it owns, if there are any, with an empty stat. That does not apply to
-    /// requests with `watch` or `turn`.
+    /// Lets the server omit the children whose names do not start with this, except a `Join.single` node that has it as
+    /// its prefix. A session that may not read the node receives those of them that it owns, if there are any, with
+    /// an empty stat. That does not apply to requests with `watch` or `turn`.
     #[prost(string, tag = "5")]
     pub prefix: ::prost::alloc::string::String,
     /// Requests the turn of the contender whose node names are `prefix` and a sequence number, instead of the names. A
@@ -680,6 +680,11 @@ pub struct Join {
     /// Request it with a ChildrenRequest then.
     #[prost(message, optional, tag = "3")]
     pub turn: ::core::option::Option<TurnRequest>,
+    /// Names the node so that every ZooKeeper client waits for it. With N as the sequence number and PREFIX as the name in
+    /// the request, that is `NPREFIXN__lock__N` if PREFIX ends with `__WRIT__` or `__READ__`, and otherwise
+    /// `NPREFIXN__WRIT__N__lock__N`. Ignored unless the server has set `ServerFrame.single_nodes`.
+    #[prost(bool, tag = "4")]
+    pub single: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDataRequest {
@@ -709,7 +714,8 @@ pub struct DeleteRequest {
     pub version: i32,
     /// Leaves a wait queue: deletes this ephemeral node and those that the same write created. It needs no permission,
     /// ignores `version`, and fails with NO_NODE unless the session owns the node. Allowed only after
-    /// `ServerFrame.queue_commands`, and not in a transaction.
+    /// `ServerFrame.queue_commands`, and not in a transaction. The server may also delete an implicit parent that the
+    /// join of a single node has created, if that is now empty.
     #[prost(bool, tag = "3")]
     pub leave: bool,
 }
@@ -858,6 +864,9 @@ pub struct ServerFrame {
     /// Always true: the server accepts `Request.conditional`. A server that does not set it is too old for this protocol.
     #[prost(bool, tag = "4")]
     pub conditional_writes: bool,
+    /// True from feature level 10: the ensemble supports `Join.single`.
+    #[prost(bool, tag = "5")]
+    pub single_nodes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerItem {

@@ -13,10 +13,13 @@
 //! | `__rlock__` | kazoo's `ReadLock` | `__lock__` |
 //! | `__WRIT__`, `__READ__` | Quorate's `RwLock`, Curator's `InterProcessReadWriteLock` | both of these |
 //!
-//! Quorate waits for all labels, and shows that with a UUID of version 8 in its names. A lock has a second node with kazoo's
-//! label, so that kazoo waits for it.
+//! Quorate waits for all labels. Its contenders are [single nodes](super::Single), for which all these libraries wait.
+//! Below feature level 10, and in SDKs of 0.9.0, they have one of the labels and a UUID of version 8 instead, and a lock
+//! has a second node with kazoo's label.
 //!
 //! The permits of a semaphore, labelled `lease-`, have a parent of their own and never share a queue with these.
+
+use super::single::{self, Single};
 
 /// Curator's prefix for the ID of a protected node.
 pub const PREFIX: &str = "_c_";
@@ -45,8 +48,11 @@ impl Label {
     pub(super) const ALL: [Self; 6] =
         [Self::LOCK, Self::LATCH, Self::KAZOO_LOCK, Self::KAZOO_READ, Self::WRITE, Self::READ];
 
-    /// Returns the label with which a name ends before its sequence number is appended.
-    pub(super) fn of_prefix(prefix: &str) -> Option<Self> {
+    /// Returns the label of the contender whose name has this [prefix](prefix_of).
+    pub fn of_prefix(prefix: &str) -> Option<Self> {
+        if let Some(single) = Single::of_prefix(prefix) {
+            return Some(single.role.label());
+        }
         Self::ALL.into_iter().chain([Self::LEASE]).find(|label| prefix.ends_with(label.0))
     }
 
@@ -70,6 +76,9 @@ impl Label {
     /// therefore sort first. That order is wrong, but it is the one that all other clients use.
     pub fn of(name: &str) -> Option<(Self, &str)> {
         let (stem, digits) = split_sequence(name)?;
+        if let Some(single) = Single::of(name) {
+            return Some((single.role.label(), digits));
+        }
         // The usual case needs no search, which matters in a long queue.
         if let Some(label) = Self::ALL.into_iter().find(|label| stem.ends_with(label.0)) {
             return Some((label, digits));
@@ -118,8 +127,22 @@ fn is_auxiliary(name: &str, label: Label) -> bool {
     label == Label::KAZOO_LOCK && name.starts_with(PREFIX)
 }
 
-/// Whether a name starts with Quorate's form of an ID, so that its creator waits for contenders of every label.
+/// Whether a recipe has created the node, judging by its whole name.
+///
+/// A [`Queue`](super::Queue) also waits for any other name in which Curator would find a label and a number, such as
+/// `time-clock-1790000001`. That is no evidence of a lock.
+pub fn is_of_recipe(name: &str) -> bool {
+    let Some((label, key)) = Label::of(name).or(Label::LEASE.contender(name)) else { return false };
+    let before_label = name[..name.len() - key.len()].strip_suffix(label.0);
+    let is_word = [Label::LOCK, Label::LATCH, Label::LEASE].contains(&label);
+    !is_word || name.starts_with(PREFIX) || before_label == Some("") || has_entry_id(name)
+}
+
+/// Whether a name has one of Quorate's forms of an ID, so that its creator waits for contenders of every label.
 pub fn has_entry_id(name: &str) -> bool {
+    if Single::of(name).is_some() {
+        return true;
+    }
     let is_valid = |(at, byte): (usize, u8)| match at {
         8 | 13 | 18 | 23 => byte == b'-',
         14 => byte == b'8',
@@ -128,7 +151,12 @@ pub fn has_entry_id(name: &str) -> bool {
     name.strip_prefix(PREFIX).and_then(|rest| rest.get(..36)).is_some_and(|id| id.bytes().enumerate().all(is_valid))
 }
 
-/// Returns a name without its sequence number.
+/// Returns the part of a contender's name that its client has chosen.
 pub fn prefix_of(name: &str) -> &str {
-    name.trim_end_matches(|c: char| c.is_ascii_digit())
+    single::split(name).map_or_else(|| name.trim_end_matches(|c: char| c.is_ascii_digit()), |(prefix, _)| prefix)
+}
+
+/// Whether a name starts with `prefix`, or belongs to the single node that has this prefix.
+pub fn has_prefix(name: &str, prefix: &str) -> bool {
+    name.starts_with(prefix) || prefix_of(name) == prefix
 }

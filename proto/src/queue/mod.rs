@@ -11,15 +11,17 @@
 //! | Permit | It is within the limit |
 
 mod label;
+mod single;
 
 use std::{
     cmp::Ordering,
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeSet, HashMap, VecDeque},
     ops::Bound::{Included, Unbounded},
     sync::Arc,
 };
 
-pub use label::{Label, ONE_PERMIT, PREFIX, has_entry_id, prefix_of};
+pub use label::{Label, ONE_PERMIT, PREFIX, has_entry_id, has_prefix, is_of_recipe, prefix_of};
+pub use single::{Role, Single};
 
 use crate::v1::{Turn, TurnRequest, turn::State};
 
@@ -34,6 +36,8 @@ pub const ENTRY_NODES_MAX: usize = 1000;
 #[derive(Debug, Default)]
 pub struct Queue {
     names: BTreeSet<Arc<str>>,
+    /// The names of the single nodes, by their prefixes.
+    singles: HashMap<Box<str>, Arc<str>>,
     /// The contenders of each [`Class`], sorted. They usually join at the back and leave at the front.
     classes: [VecDeque<Contender>; 4],
     /// The contenders of other client libraries.
@@ -46,6 +50,7 @@ pub struct Contender {
     name: Arc<str>,
     key_at: usize,
     class: Class,
+    is_mutex: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,7 +93,9 @@ impl Queue {
     /// Removes a child, and returns it if it was a contender.
     pub fn remove(&mut self, name: &str) -> Vec<Contender> {
         let Some(name) = self.names.take(name) else { return Vec::new() };
-        if let Some((label, _)) = Label::of(&name) {
+        if let Some((prefix, _)) = single::split(&name) {
+            self.singles.remove(prefix);
+        } else if let Some((label, _)) = Label::of(&name) {
             self.foreign.remove(&(label, name.clone()));
         }
         let remove = |contender: Contender| {
@@ -98,12 +105,13 @@ impl Queue {
         Contender::parse_all(name).filter_map(remove).collect()
     }
 
-    /// The names that start with `prefix`, in byte order.
+    /// The names that [have `prefix`](has_prefix), in byte order.
     pub fn names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<str>> {
-        self.names.range::<str, _>((Included(prefix), Unbounded)).take_while(move |name| name.starts_with(prefix))
+        let from_prefix = self.names.range::<str, _>((Included(prefix), Unbounded));
+        self.singles.get(prefix).into_iter().chain(from_prefix.take_while(move |name| name.starts_with(prefix)))
     }
 
-    /// The nodes of the entry whose names are `prefix` and a sequence number.
+    /// The nodes of the entry with this [prefix](prefix_of).
     pub fn entry<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = Contender> + 'a {
         let label = Label::of_prefix(prefix);
         self.names(prefix).map_while(move |name| Contender::parse(label?, name))
@@ -116,17 +124,17 @@ impl Queue {
         let own = own.flatten();
         let class = Class::of(label, prefix);
         let (ahead, is_granted) = self.evaluate(class, own.as_ref(), request.limit, permits_taken);
-        let incompatible = self.incompatible(label);
+        let incompatible = self.incompatible(label).filter(|_| Single::of_prefix(prefix).is_none());
         let first = self.rivals(class).iter().filter_map(VecDeque::front).min().filter(|_| own.is_none());
         // Only the holder of a mutex is certain to be first, so only its release grants the next entry.
         let blocker =
-            own.as_ref().filter(|own| own.is_mutex() && incompatible.is_none()).and_then(|own| self.blocker(own));
+            own.as_ref().filter(|own| own.is_mutex && incompatible.is_none()).and_then(|own| self.blocker(own));
         Turn {
             state: if is_granted && incompatible.is_none() { State::Granted } else { State::Waiting }.into(),
             ahead: ahead as u32,
             incompatible: incompatible.unwrap_or_default().to_owned(),
             first: first.map_or("", Contender::name).to_owned(),
-            predecessor: blocker.filter(|blocker| blocker.is_mutex()).map_or("", Contender::name).to_owned(),
+            predecessor: blocker.filter(|blocker| blocker.is_mutex).map_or("", Contender::name).to_owned(),
             ..Turn::default()
         }
     }
@@ -170,7 +178,7 @@ impl Queue {
         if class == Class::Permit { permits } else { others }
     }
 
-    /// A contender that ignores entries with this label. All foreign contenders of one label agree on that.
+    /// A contender that ignores entries with this label, unless they are single nodes. All foreign contenders of one label agree on that.
     fn incompatible(&self, label: Label) -> Option<&str> {
         self.foreign.first()?;
         let first_of = |theirs| self.foreign.range((theirs, Arc::default())..).next().map(|(_, name)| &**name);
@@ -179,7 +187,9 @@ impl Queue {
 
     fn add_name(&mut self, name: &str) -> impl Iterator<Item = Contender> + use<> {
         let name = Arc::<str>::from(name);
-        if let Some((label, _)) = Label::LOCK.contender(&name).filter(|_| !has_entry_id(&name)) {
+        if let Some((prefix, _)) = single::split(&name) {
+            self.singles.insert(prefix.into(), name.clone());
+        } else if let Some((label, _)) = Label::LOCK.contender(&name).filter(|_| !has_entry_id(&name)) {
             self.foreign.insert((label, name.clone()));
         }
         self.names.insert(name.clone());
@@ -206,15 +216,12 @@ impl Contender {
         self.class == Class::Permit
     }
 
-    fn is_mutex(&self) -> bool {
-        self.class == Class::Exclusive && self.name[..self.key_at].ends_with(Label::LOCK.as_str())
-    }
-
     /// Parses a name as a queue with this label sees it.
     fn parse(queue: Label, name: &Arc<str>) -> Option<Self> {
         let (label, key) = queue.contender(name)?;
         let key_at = name.len() - key.len();
-        Some(Self { name: name.clone(), key_at, class: Class::of(label, &name[..key_at]) })
+        let class = Class::of(label, single::split(name).map_or(&name[..key_at], |(prefix, _)| prefix));
+        Some(Self { name: name.clone(), key_at, class, is_mutex: class == Class::Exclusive && label == Label::LOCK })
     }
 
     /// A name can have both the label of a lock and that of a permit.
@@ -245,6 +252,7 @@ impl Class {
             Label::LEASE => Self::Permit,
             _ if label.is_reader() => Self::Reader,
             _ if prefix.ends_with(ONE_PERMIT) => Self::OnePermit,
+            _ if Single::of_prefix(prefix).is_some_and(|single| single.role == Role::OnePermit) => Self::OnePermit,
             _ => Self::Exclusive,
         }
     }

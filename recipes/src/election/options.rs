@@ -15,8 +15,8 @@ use crate::{
     task::{OnOverrun, StopPolicy},
 };
 
-/// The node layout of an election, which determines the libraries it interoperates with. All candidates at a path must
-/// use the same layout.
+/// The recipe of Curator that an election's nodes resemble. Below feature level 10, other libraries wait only for the
+/// matching layout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Layout {
@@ -25,8 +25,7 @@ pub enum Layout {
     Latch,
     /// The layout of Curator's `LeaderSelector`, which Spring Integration uses at `/spring-integration/leader/<role>`.
     ///
-    /// It is also compatible with kazoo's `Election` and with a [`Mutex`](crate::Mutex) at the same path. Curator lists
-    /// each candidate of this crate twice among the participants.
+    /// It is also compatible with kazoo's `Election`.
     Selector,
 }
 

@@ -18,9 +18,11 @@ use crate::{
 /// A queue is omitted if the caller may not read one of its contenders, because it would show the wrong holder.
 pub fn queues(nodes: &[EphemeralNode]) -> Vec<Queue> {
     let mut by_parent = BTreeMap::<&str, BTreeMap<&str, &EphemeralNode>>::new();
-    for node in nodes.iter().filter(|node| lock_path(&node.path).is_some()) {
+    for node in nodes {
         by_parent.entry(paths::parent(&node.path)).or_default().insert(paths::name(&node.path), node);
     }
+    // Next to a recipe's contender, a node with a similar name does block the queue.
+    by_parent.retain(|_, children| children.values().any(|node| lock_path(&node.path).is_some()));
     let contenders = |parent: &str, label: Label| -> Option<Vec<Participant>> {
         let Some(children) = by_parent.get(parent) else { return Some(Vec::new()) };
         let names = label.in_order(children.keys());

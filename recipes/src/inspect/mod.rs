@@ -111,11 +111,14 @@ impl Entry {
     }
 }
 
-/// Returns the path to [`read`] for the lock or election that a node belongs to, or `None` if the node's name is not a
-/// contender's. This does no I/O.
+/// Returns the path to [`read`] for the lock or election that a node belongs to, or `None` if the node's name is not
+/// one that a recipe gives its contenders. This does no I/O.
 pub fn lock_path(node: &str) -> Option<&str> {
     let parent = paths::parent(node);
     let name = paths::name(node);
+    if !queue::is_of_recipe(name) {
+        return None;
+    }
     if paths::name(parent) == queue::LEASES && Label::LEASE.contender(name).is_some() {
         return Some(paths::parent(parent));
     }

@@ -62,7 +62,7 @@
 //! | The client cannot reach a quorum, or is paused, for nearly the session timeout | Lost before another client can acquire it | `LocalDeadline` |
 //! | An operator expires the session, or deletes the holder's node | Lost; the holder is notified shortly after the next one starts | `SessionExpired`, `NodeDeleted` |
 //! | The client loses the permission to read the lock, or the server keeps rejecting its check for another reason | Lost; the next holder starts when the guard is dropped | `PermissionDenied`, `Unobservable` |
-//! | An incompatible recipe uses the same path | Lost shortly after its contender arrives | `Disregarded` |
+//! | Below feature level 10, an incompatible recipe uses the same path | Lost shortly after its contender arrives | `Disregarded` |
 //! | The client is closed | Released, and reported to the guard as lost | `ClientClosed` |
 //! | The holder's process crashes | Released when the session expires | |
 //!
@@ -89,17 +89,12 @@
 //!
 //! # Compatibility
 //!
-//! The node layout of a mutex is that of Curator's `InterProcessMutex`. Each contender creates an ephemeral sequential child named
-//! `_c_<uuid>-lock-NNNNNNNNNN`. The first child holds the lock and the server notifies the next one, so the lock
-//! is granted in order of arrival and a release wakes one waiter.
+//! Each contender creates one ephemeral sequential child. The first child holds the lock and the server notifies the next
+//! one, so the lock is granted in order of arrival and a release wakes one waiter.
 //!
-//! The lock is mutually exclusive with Curator's `InterProcessMutex` and `LeaderSelector`, and with the locks and
-//! elections of kazoo, the Python client. For kazoo, each contender has a second node, `_c_<uuid>__lock__NNNNNNNNNN`,
-//! which is created and deleted with the first.
-//!
-//! Do not share a path with other recipes. The lock waits for any contender that arrived earlier, but some, such as
-//! Curator's `LeaderLatch`, ignore the lock when they arrive later. The holder detects this and
-//! loses the lock with [`LostReason::Disregarded`](crate::LostReason::Disregarded).
+//! The lock is mutually exclusive with the locks and elections of Curator, kazoo and go-zookeeper. Below feature level 10,
+//! Curator's `LeaderLatch` and read-write lock ignore it if they arrive later. The holder detects this and loses the lock
+//! with [`LostReason::Disregarded`](crate::LostReason::Disregarded).
 
 mod acquire;
 mod admission;

@@ -40,9 +40,7 @@ use crate::{
 ///
 /// A writer's fencing token is higher than those of all earlier holders. Concurrent readers have different tokens.
 ///
-/// The node layout is that of Curator's `InterProcessReadWriteLock`, with which the lock can share a path.
-///
-/// A `Mutex` at the same path acts as a writer for Rust clients, but Curator's read-write lock ignores it.
+/// The lock can share a path with Curator's `InterProcessReadWriteLock`. A `Mutex` at the same path acts as a writer.
 ///
 /// A writer in Curator 5.4 that acquires the read lock and then releases the write lock does not keep its position, so a
 /// waiting writer, in Java or Rust, can get in. Do not downgrade with that version.

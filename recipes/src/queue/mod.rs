@@ -138,8 +138,7 @@ impl WaitQueue {
 
     /// Makes the contender a candidate with this ID.
     pub(crate) fn with_id(self, id: Bytes) -> Self {
-        let description = if self.label == Label::LOCK { Some(name::CANDIDATE.into()) } else { self.description };
-        Self { id: Some(id), description, ..self }
+        Self { id: Some(id), ..self }
     }
 
     /// A handle to the same queue whose entries have another label.

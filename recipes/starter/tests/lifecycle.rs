@@ -118,7 +118,7 @@ async fn replicas_migrate_one_at_a_time_before_they_are_ready() {
 
     eventually("both replicas to queue", async || {
         let queue = first.client().children("/locks/orders/schema/migration").opt().await.unwrap();
-        queue.is_some_and(|queue| queue.names.iter().filter(|name| name.contains("-lock-")).count() == 2)
+        queue.is_some_and(|queue| queue.names.len() == 2)
     })
     .await;
     events.wait_for("begin").await;

@@ -116,7 +116,7 @@ async fn a_starting_replica_does_not_queue_behind_a_dead_holder_and_reports_the_
     while let Some(Ok(ChildrenEvent::Set(list))) = soon("the expiry", children.next()).await
         && list.names.iter().any(|name| guard.path().ends_with(name))
     {
-        assert_eq!(list.names.len(), 2, "the holder has two nodes: {:?}", list.names);
+        assert_eq!(list.names.len(), 1, "only the holder is queued: {:?}", list.names);
     }
     eventually("the missed due times", async || metrics.get("quorate.job.skipped /job") >= 100).await;
 }

@@ -56,7 +56,7 @@ async fn polling_a_held_lock_writes_nothing_after_the_first_attempt() {
     let poller = Mutex::new(&client, "/locks/polled").unwrap();
 
     assert!(poller.try_lock().await.unwrap().is_none());
-    assert_eq!(children(&client, "/locks/polled").await.len(), 2);
+    assert_eq!(children(&client, "/locks/polled").await.len(), 1);
     let (tried, count) = commits(&client, poller.try_lock()).await;
     assert_eq!((tried.unwrap().is_none(), count), (true, 0));
 

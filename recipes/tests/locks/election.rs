@@ -85,7 +85,7 @@ impl Running {
 
 #[quorate_testkit::test]
 async fn candidate_node_has_curators_layout() {
-    let ensemble = patient_ensemble(1).await;
+    let ensemble = super::support::level_9_ensemble().await;
     let client = client(&ensemble).await;
 
     let leadership = candidate(&client, "orders-1").campaign().await.unwrap();

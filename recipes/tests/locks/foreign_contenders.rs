@@ -4,7 +4,9 @@
 use quorate::{Client, CreateMode, Created, LostReason};
 use quorate_recipes::{Election, Mutex};
 
-use super::support::{Waiter, assert_queue_is_empty, children, client, entries, eventually, in_time, patient_ensemble};
+use super::support::{
+    Waiter, assert_queue_is_empty, children, client, entries, eventually, in_time, level_9_ensemble, patient_ensemble,
+};
 
 const PATH: &str = "/shared/path";
 /// The prefix of a Curator node.
@@ -46,7 +48,7 @@ async fn a_lock_waits_for_contenders_of_every_kind_that_came_first() {
 
 #[quorate_testkit::test]
 async fn lock_entry_has_a_marker_node_for_kazoo_that_is_deleted_with_it() {
-    let ensemble = patient_ensemble(1).await;
+    let ensemble = level_9_ensemble().await;
     let client = client(&ensemble).await;
     let mutex = Mutex::new(&client, PATH).unwrap();
 
@@ -74,7 +76,7 @@ async fn lock_entry_has_a_marker_node_for_kazoo_that_is_deleted_with_it() {
 
 #[quorate_testkit::test]
 async fn evicted_holder_deletes_its_marker_node() {
-    let ensemble = patient_ensemble(1).await;
+    let ensemble = level_9_ensemble().await;
     let client = client(&ensemble).await;
     let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
 
@@ -111,7 +113,7 @@ async fn a_lock_and_an_election_at_one_path_exclude_each_other_both_ways() {
 
 #[quorate_testkit::test]
 async fn leader_steps_down_for_a_contender_that_ignores_it_and_leads_again_later() {
-    let ensemble = patient_ensemble(1).await;
+    let ensemble = level_9_ensemble().await;
     let client = client(&ensemble).await;
     let election = Election::builder(&client, PATH).id("ours").build().unwrap();
 
@@ -136,7 +138,7 @@ async fn leader_steps_down_for_a_contender_that_ignores_it_and_leads_again_later
 
 #[quorate_testkit::test]
 async fn waiter_is_not_granted_a_lock_that_a_later_foreign_contender_holds() {
-    let ensemble = patient_ensemble(1).await;
+    let ensemble = level_9_ensemble().await;
     let client = client(&ensemble).await;
     let guard = Mutex::new(&client, PATH).unwrap().lock().await.unwrap();
     let waiter = Waiter::queued(&client, PATH).await;

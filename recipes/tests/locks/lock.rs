@@ -12,7 +12,7 @@ const PATH: &str = "/locks/orders/42";
 
 #[quorate_testkit::test]
 async fn holder_node_has_curators_layout() {
-    let ensemble = patient_ensemble(1).await;
+    let ensemble = super::support::level_9_ensemble().await;
     let client = client(&ensemble).await;
     let mutex = Mutex::new(&client, PATH).unwrap();
 

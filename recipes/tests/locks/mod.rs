@@ -29,6 +29,7 @@ mod replaced;
 mod run;
 mod rw;
 mod semaphore;
+mod single_nodes;
 mod support;
 mod unfinished;
 mod unfinished_scopes;

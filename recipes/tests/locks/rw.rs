@@ -49,7 +49,7 @@ async fn a_downgrade_admits_the_readers_behind_it_but_no_writer() {
 
     let reading = writing.downgrade().await.unwrap();
 
-    assert!(reading.path().ends_with("__READ__0000000000"), "{}", reading.path());
+    assert!(reading.path().ends_with("__READ__0000000000__lock__0000000000"), "{}", reading.path());
     assert_eq!(reading.token(), token);
     assert!(matches!(fenced.create("/stale", "").await, Err(Error::Released { .. })));
     reader.granted().await.0.release().await.unwrap();

@@ -20,6 +20,12 @@ pub(crate) async fn patient_ensemble(members: u8) -> TestEnsemble {
     TestEnsemble::builder().members(members).tick(timeouts::TICK).start().await.unwrap()
 }
 
+/// Starts a member at the feature level of 0.9.0, where contenders have Curator's names.
+pub(crate) async fn level_9_ensemble() -> TestEnsemble {
+    let builder = TestEnsemble::builder().members(1).tick(timeouts::TICK);
+    builder.settings(|settings| settings.ensemble.initial_feature_level = 9).start().await.unwrap()
+}
+
 pub(crate) fn builder(ensemble: &TestEnsemble) -> ClientBuilder {
     Client::builder(ensemble.endpoints()).session_timeout(PATIENCE)
 }
@@ -51,10 +57,10 @@ pub(crate) async fn children(client: &Client, path: &str) -> Vec<String> {
     names
 }
 
-/// Returns the names of the queue entries, without the marker nodes for kazoo.
+/// Returns the names of the queue entries, without the marker nodes that they have for kazoo at feature level 9.
 pub(crate) async fn entries(client: &Client, path: &str) -> Vec<String> {
     let mut names = children(client, path).await;
-    names.retain(|name| !name.contains("__lock__"));
+    names.retain(|name| !(name.starts_with("_c_") && name.contains("__lock__")));
     names
 }
 

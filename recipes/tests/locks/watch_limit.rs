@@ -35,7 +35,9 @@ async fn exhaust_watches(client: &Client) -> Vec<WatchStream<DataEvent>> {
 
 #[quorate_testkit::test]
 async fn holder_notices_evictions_revocations_and_incompatible_contenders() {
-    let ensemble = small_ensemble().await;
+    // At this level, some contenders ignore a holder.
+    let builder = timeouts::ensemble(1).memory_limit(32 << 20);
+    let ensemble = builder.settings(|settings| settings.ensemble.initial_feature_level = 9).start().await.unwrap();
     let holder = client(&ensemble).await;
     let other = client(&ensemble).await;
     let _watches = exhaust_watches(&holder).await;

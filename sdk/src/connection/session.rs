@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_proto::v1::ServerFrame;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -39,8 +40,14 @@ struct Inner {
     /// Until when the last outage counts as recent.
     outage_recent_until_ns: AtomicU64,
     is_in_lease_wait: AtomicBool,
+    has_single_nodes: AtomicBool,
     lost: watch::Sender<Option<LostReason>>,
     ended: CancellationToken,
+}
+
+/// Returns whether the session's ensemble has reached the feature level at which a contender is a single node.
+pub fn has_single_nodes(session: &SessionView) -> bool {
+    session.inner.has_single_nodes.load(Ordering::Acquire)
 }
 
 impl SessionView {
@@ -62,6 +69,7 @@ impl SessionView {
                 lease_until_ns: AtomicU64::new(0),
                 outage_recent_until_ns: AtomicU64::new(0),
                 is_in_lease_wait: AtomicBool::new(false),
+                has_single_nodes: AtomicBool::new(false),
                 lost: watch::Sender::new(None),
                 ended: CancellationToken::new(),
             }),
@@ -99,8 +107,13 @@ impl SessionView {
         self.inner.is_in_lease_wait.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_lease_wait(&self, is_in_lease_wait: bool) {
-        self.inner.is_in_lease_wait.store(is_in_lease_wait, Ordering::Release);
+    /// Records what a frame reports about the ensemble.
+    pub(crate) fn observe(&self, frame: &ServerFrame) {
+        self.inner.is_in_lease_wait.store(frame.lease_wait, Ordering::Release);
+        // The feature level never falls, but the next server may not have applied its rise yet.
+        if frame.single_nodes {
+            self.inner.has_single_nodes.store(true, Ordering::Release);
+        }
     }
 
     /// Returns the [epoch](crate::StateChange::epoch) of the state change that opened this session.

@@ -4,7 +4,7 @@
 //!
 //! - Its first waiter has waited for `stuck_after`.
 //! - Its exclusive holder requested it that long ago, and at least three callers have given up waiting since, however
-//!   long ago they did. With clients that create one node instead of two, such as Curator, six callers must give up.
+//!   long ago they did. Unless the holder is a single node of Quorate, six callers with one node each must give up.
 //! - It has a waiter, and all its readers or holders of permits requested it that long ago.
 //!
 //! Callers with a wait of zero leave no trace, and are not counted.
@@ -15,7 +15,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate::{Admin, Client, EphemeralFilter};
+use quorate::{Admin, Client, EphemeralFilter, internal::queue::Single};
 use quorate_recipes::{
     Result,
     inspect::{self, Access, Kind, Queue},
@@ -23,7 +23,7 @@ use quorate_recipes::{
     lock::node_name,
     task::{self, TaskReport},
 };
-use quorate_tree::QUEUE_CYCLE;
+use quorate_tree::{QUEUE_CYCLE, name_of};
 use serde::Serialize;
 
 use super::{
@@ -211,8 +211,11 @@ impl Lock {
             Ok(None) | Err(quorate::Error::NoAuth { .. }) => return Ok(0),
             Err(error) => return Err(error.into()),
         };
-        // A contender has up to two nodes.
-        Ok(holder.sequence().map_or(0, |sequence| deleted_behind(sequence, stat.cversion, stat.num_children) / 2))
+        // Assumes that the others have the holder's layout, which has up to two nodes before feature level 10.
+        let nodes_each = if Single::of(name_of(&holder.node)).is_some() { 1 } else { 2 };
+        let deleted =
+            holder.sequence().map_or(0, |sequence| deleted_behind(sequence, stat.cversion, stat.num_children));
+        Ok(deleted / nodes_each)
     }
 
     /// The problem of a queue whose sequence numbers do not wrap.

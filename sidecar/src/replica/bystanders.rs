@@ -66,7 +66,10 @@ mod tests {
     fn writes(session: u64, count: usize) -> Vec<Command> {
         let author = Author { session: SessionId(session), ..Author::default() };
         let position = StreamPosition { member: MemberId(1), incarnation: 1, seq: 1 };
-        vec![Command { lane: position, stamp_ms: 0, author, op: Op::Leave { path: "/a".into() } }; count]
+        vec![
+            Command { lane: position, stamp_ms: 0, author, op: Op::Leave { path: "/a".into(), with_parent: false } };
+            count
+        ]
     }
 
     #[test]

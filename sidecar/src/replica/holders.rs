@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::queue::Label;
+use quorate_proto::queue::{Label, is_of_recipe};
 use quorate_tree::{Change, Identity, MultiOp, Op, Tree, Zxid, name_of, parent_of};
 use tracing::info;
 
@@ -35,7 +35,7 @@ impl Eviction {
 
 /// Returns the label and the sort key of a node that holds or waits for a lock, a leadership or a permit.
 pub(crate) fn contender(name: &str) -> Option<(Label, &str)> {
-    Label::LOCK.contender(name).or(Label::LEASE.contender(name))
+    Label::LOCK.contender(name).or(Label::LEASE.contender(name)).filter(|_| is_of_recipe(name))
 }
 
 /// Returns the queues from which `changes` have removed a holder.

@@ -32,6 +32,7 @@ mod crashes;
 mod holders;
 #[cfg(test)]
 mod micro;
+mod missing_parents;
 mod names;
 mod permissions;
 mod queue;
@@ -54,6 +55,7 @@ use crate::{
 };
 use attached::Attached;
 use bystanders::Bystanders;
+use missing_parents::MissingParents;
 use permissions::Previous;
 use queue::Run;
 
@@ -82,6 +84,7 @@ pub(crate) struct Replica {
     tree: RwLock<Tree>,
     attached: Mutex<Attached>,
     bystanders: Mutex<Bystanders>,
+    missing_parents: MissingParents,
     applied: watch::Sender<AppliedTo>,
     /// The zxid at which the access policy or the tokens last changed.
     access: watch::Sender<Zxid>,
@@ -226,6 +229,7 @@ impl Replica {
             tree: RwLock::new(tree),
             attached: Mutex::new(attached),
             bystanders: Mutex::default(),
+            missing_parents: MissingParents::default(),
             applied: watch::channel(applied).0,
             access: watch::channel(Zxid(0)).0,
             permissions: watch::Sender::new(0),
@@ -253,6 +257,11 @@ impl Replica {
         };
         let metrics = crate::telemetry::metrics::Metrics::new(me).sessions;
         Self::new(me, Tree::new(quorate_tree::Limits::DEFAULT), 0, limits, watches, metrics)
+    }
+
+    /// Whether a ZooKeeper client may be about to join a queue whose node it has just seen.
+    pub(crate) fn is_parent_expected(&self) -> bool {
+        self.missing_parents.is_recent()
     }
 
     /// Subscribes to changes of the access policy and the tokens.
@@ -312,6 +321,7 @@ impl Replica {
                         report(command, &tree);
                     }
                     changed += changes.len();
+                    self.missing_parents.observe(&command.op, &outcome);
                     if let Ok(Reply::Opened { session, .. }) = outcome {
                         report.opened.push(session);
                     }

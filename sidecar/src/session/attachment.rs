@@ -272,6 +272,9 @@ impl Attachment {
                 submits.push(Submit { tag, kind: SubmitKind::Ready(answer) });
                 continue;
             }
+            if let RequestKind::Write(Op::Leave { with_parent, .. }) = &mut request.kind {
+                *with_parent &= !self.sessions.replica.is_parent_expected();
+            }
             let kind = match request.kind {
                 RequestKind::Read { read, linearizable } => {
                     barrier |= linearizable;
@@ -465,7 +468,7 @@ impl Attachment {
     /// lock. The number of such writes is finite, because no nodes are being created.
     fn frees_space(&self, op: &Op) -> bool {
         self.sessions.replica.read(|tree| match op.without_conditions() {
-            Op::Delete(Delete { path, .. }) | Op::Leave { path } => tree.contains(path),
+            Op::Delete(Delete { path, .. }) | Op::Leave { path, .. } => tree.contains(path),
             Op::Multi(ops) => {
                 let exists = |op: &MultiOp| matches!(op, MultiOp::Delete(delete) if tree.contains(&delete.path));
                 !ops.is_empty() && ops.iter().all(exists)

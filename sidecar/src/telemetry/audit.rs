@@ -280,7 +280,7 @@ impl Audit {
             }
             Op::SetData(set) => tell("set", Some(set.path.as_str()), by_rules),
             Op::SetAcl(set) => tell("set_acl", Some(set.path.as_str()), by_rules),
-            Op::Delete(Delete { path, .. }) | Op::Leave { path } => tell("delete", Some(path.as_str()), by_rules),
+            Op::Delete(Delete { path, .. }) | Op::Leave { path, .. } => tell("delete", Some(path.as_str()), by_rules),
             // Log every operation of a successful multi, but only the failing operation of a rejected one.
             Op::Multi(parts) => {
                 let blamed = ungranted.or(refused).map(|refused| refused.failed_op.unwrap_or(0) as usize);
@@ -308,7 +308,7 @@ impl Audit {
         let path = match op {
             Op::Create(create) | Op::Join(Join { first: create, .. }) => Some(create.path.as_str()),
             Op::SetData(set) => Some(set.path.as_str()),
-            Op::Delete(Delete { path, .. }) | Op::Leave { path } => Some(path.as_str()),
+            Op::Delete(Delete { path, .. }) | Op::Leave { path, .. } => Some(path.as_str()),
             Op::Multi(parts) => parts.iter().find(|part| !matches!(part, MultiOp::Check(_))).map(path_of),
             Op::SetAcl(_) | Op::Conditional(_) | not_a_write!() => None,
         };
@@ -559,7 +559,7 @@ mod tests {
     #[test]
     fn queue_commands_log_every_node_that_they_write() {
         let (audit, written) = held();
-        let leave = command(&[], SessionId(1), &Op::Leave { path: "/q/first".into() });
+        let leave = command(&[], SessionId(1), &Op::Leave { path: "/q/first".into(), with_parent: false });
         let deleted = |path: &str| Change::Deleted { path: path.into(), acl: Arc::default() };
 
         audit.wrote(&leave, &[deleted("/q/first"), deleted("/q/second")], None, None, Zxid(1));

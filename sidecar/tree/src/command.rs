@@ -81,6 +81,9 @@ pub enum Op {
     Leave {
         /// The path of the entry's first node.
         path: String,
+        /// Whether to delete the node's parent too, if the same command created it as an implicit parent, no client relies
+        /// on it, and it is now empty. Ignored below feature level 10, as by the members that do not know it.
+        with_parent: bool,
     },
     /// Opens a session that is attached to the proposing member. Fails with `BadArguments` if the password has an
     /// invalid length.
@@ -257,6 +260,9 @@ pub struct Join {
     pub second: String,
     /// Whether to fail with `NotEmpty` if the parent already has a child.
     pub if_empty: bool,
+    /// Whether the first node's name has its sequence number wherever a ZooKeeper client looks for one. Ignored below
+    /// feature level 10, as by the members that do not know it.
+    pub is_single: bool,
 }
 
 /// Replaces the data of a node.

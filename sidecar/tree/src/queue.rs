@@ -1,11 +1,12 @@
-//! The commands that join and leave a wait queue. They create and delete the same nodes as a client's transactions would.
+//! The commands that join and leave a wait queue.
 
 use crate::{
     Create, CreateMode, Join, Refusal, Reply, Tree,
     access::to_create,
-    levels::QUEUE_LEVEL,
+    levels::{QUEUE_LEVEL, SINGLE_NODE_LEVEL},
     path::{name_of, parent_of},
-    state::node::NodeId,
+    sequence::Numbering,
+    state::node::{Kind, NodeId, Retention},
     work::Work,
 };
 
@@ -23,27 +24,30 @@ impl Tree {
     }
 
     fn create_entry(&mut self, join: &Join, work: &mut Work<'_>) -> Result<Reply, Refusal> {
-        let Join { first, second, if_empty } = join;
-        let mut node = Create { data: Some(Default::default()), mode: CreateMode::Parent, ..first.clone() };
+        let Join { first, second, if_empty, is_single } = join;
         let (missing, mut parent) = self.missing_ancestors(&first.path);
         for ancestor in missing.into_iter().rev() {
-            ancestor.clone_into(&mut node.path);
+            let data = Some(Default::default());
+            let node = Create { path: ancestor.to_owned(), data, mode: CreateMode::Parent, acl: first.acl.clone() };
             // The client then creates the ancestors itself, and gets an error that names the right one.
             if self.access.would_refuse(&work.author.identities, to_create(&node))
-                || self.create_in(parent, &node, work).is_err()
+                || self.create_in(parent, &node, Numbering::Appended, work).is_err()
             {
                 return Err(Refusal::NoNode);
             }
             parent = parent.and_then(|above| self.nodes.child(above, name_of(ancestor)));
         }
-        let reply = self.create_in(parent, first, work)?;
+        let is_single = *is_single && self.level() >= SINGLE_NODE_LEVEL;
+        let numbering = if is_single { Numbering::ForAllClients } else { Numbering::Appended };
+        let reply = self.create_in(parent, first, numbering, work)?;
         if *if_empty && parent.is_some_and(|id| self.nodes.get(id).child_count() > 1) {
             return Err(Refusal::NotEmpty);
         }
         if !second.is_empty() {
             let directory = &first.path[..first.path.len() - name_of(&first.path).len()];
             let path = [directory, second].concat();
-            self.create_in(parent, &Create { path, data: first.data.clone(), mode: first.mode, acl: node.acl }, work)?;
+            let second = Create { path, data: first.data.clone(), mode: first.mode, acl: first.acl.clone() };
+            self.create_in(parent, &second, Numbering::Appended, work)?;
         }
         Ok(reply)
     }
@@ -61,20 +65,31 @@ impl Tree {
         }
     }
 
-    pub(crate) fn leave(&mut self, path: &str, work: &mut Work<'_>) -> Result<Reply, Refusal> {
+    pub(crate) fn leave(&mut self, path: &str, with_parent: bool, work: &mut Work<'_>) -> Result<Reply, Refusal> {
         if self.level() < QUEUE_LEVEL {
             return Err(Refusal::BadArguments);
         }
         let session = work.author.session;
-        let first = self.nodes.find(path).map(|id| self.nodes.get(id));
-        let czxid = first.filter(|node| node.life.owner() == session).ok_or(Refusal::NoNode)?.czxid;
+        let first_id = self.nodes.find(path).ok_or(Refusal::NoNode)?;
+        let first = self.nodes.get(first_id);
+        if first.life.owner() != session {
+            return Err(Refusal::NoNode);
+        }
+        let czxid = first.czxid;
+        let parent_id = first.parent;
         let owned = &self.sessions.get(session).expect("the author was checked").ephemerals;
         let entry = owned.range((czxid, NodeId(0))..=(czxid, NodeId(u32::MAX)));
         // In path order, because node ids differ between replicas.
-        let mut nodes: Vec<_> = entry.map(|(_, id)| (self.nodes.path(*id), *id)).collect();
+        let path_of = |id| if id == first_id { path.to_owned() } else { self.nodes.path(id) };
+        let mut nodes: Vec<_> = entry.map(|(_, id)| (path_of(*id), *id)).collect();
         nodes.sort_unstable();
         for (path, id) in nodes {
             self.remove(id, path, work);
+        }
+        let parent = self.nodes.get(parent_id);
+        let is_unused = parent.child_count() == 0 && parent.life.kind() == Kind::Container(Retention::Implicit);
+        if with_parent && self.level() >= SINGLE_NODE_LEVEL && parent.czxid == czxid && is_unused {
+            self.remove(parent_id, parent_of(path).to_owned(), work);
         }
         Ok(Reply::Done)
     }

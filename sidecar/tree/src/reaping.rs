@@ -4,8 +4,9 @@
 //! in snapshots.
 //!
 //! An implicit parent is left out once a client writes its data or ACL, tries to create it as a persistent node, or
-//! creates a child that [relies on it](relies_on_parent). This only changes what the leader proposes. A node's
-//! [`Retention`] affects neither the outcome of a command nor the digest, so it needs no feature level.
+//! creates a child that [relies on it](relies_on_parent). Replicas can disagree on the [`Retention`] of a node
+//! from before 0.4.0, so it is not in the digest and only changes what the leader proposes. The exception is
+//! [`Op::Leave`], which deletes only a parent that is as young as the entry.
 //!
 //! # Implicit parents
 //!
@@ -40,14 +41,16 @@ pub(crate) fn relies_on_parent(create: &Create) -> bool {
     match create.mode {
         // A new parent would issue the same sequence numbers again.
         CreateMode::PersistentSequential | CreateMode::PersistentSequentialWithTtl { .. } => true,
-        // A kazoo lock checks only once that its path exists. The nodes that Quorate creates for kazoo start with
-        // `_c_`.
-        CreateMode::EphemeralSequential => {
-            let is_lock = create.path.ends_with("__lock__") || create.path.ends_with("__rlock__");
-            is_lock && !name_of(&create.path).starts_with("_c_")
-        }
-        _ => false,
+        _ => is_kazoo_contender(create),
     }
+}
+
+/// Whether this creates a contender of kazoo, whose locks check only once that their path exists.
+#[must_use]
+pub fn is_kazoo_contender(create: &Create) -> bool {
+    let is_lock = create.path.ends_with("__lock__") || create.path.ends_with("__rlock__");
+    // The nodes that Quorate creates for kazoo start with `_c_`.
+    create.mode == CreateMode::EphemeralSequential && is_lock && !name_of(&create.path).starts_with("_c_")
 }
 
 /// The reapable nodes, ordered by due time.

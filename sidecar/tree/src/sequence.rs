@@ -7,8 +7,6 @@
 //! A ZooKeeper client identifies a contender only by its name. The labels are listed here as well as in the clients,
 //! because the result of a stored command must never change.
 
-use std::fmt::Write as _;
-
 use crate::{Create, CreateMode, Refusal, Tree, levels::WRAP_LEVEL, path::name_of, state::node::NodeId};
 
 /// The number of a contender equals its parent's count of children, modulo this.
@@ -26,16 +24,31 @@ pub(crate) struct Sequence {
     pub(crate) queue_base: u64,
 }
 
+/// Where a name has its sequence number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Numbering {
+    /// At the end.
+    Appended,
+    /// Wherever Curator's, kazoo's and go-zookeeper's recipes look for it.
+    ForAllClients,
+}
+
 impl Tree {
-    pub(crate) fn next_sequence(&self, parent: NodeId, create: &Create) -> Result<Sequence, Refusal> {
+    pub(crate) fn next_sequence(
+        &self,
+        parent: NodeId,
+        create: &Create,
+        numbering: Numbering,
+    ) -> Result<Sequence, Refusal> {
         let created = self.nodes.get(parent).created();
         let mut queue_base = self.nodes.get(parent).queue_base();
         let prefix = name_of(&create.path);
-        if created < QUEUE_CYCLE || self.level() < WRAP_LEVEL || !has_label(prefix) {
+        let is_single = numbering == Numbering::ForAllClients;
+        if created < QUEUE_CYCLE || self.level() < WRAP_LEVEL || !(is_single || has_label(prefix)) {
             return Ok(Sequence { number: created, queue_base });
         }
         // Only a recipe causes a wrap, but every node that it would wait for must share its numbering.
-        if create.mode == CreateMode::EphemeralSequential && is_of_recipe(prefix) {
+        if create.mode == CreateMode::EphemeralSequential && (is_single || is_of_recipe(prefix)) {
             if created - queue_base >= QUEUE_CYCLE && !self.has_contenders(parent) {
                 queue_base = created - created % QUEUE_CYCLE;
             }
@@ -52,11 +65,24 @@ impl Tree {
     }
 }
 
-/// Appends a number with leading zeros to at least ten digits. Padding in the format would write each zero separately.
-pub(crate) fn push_number(path: &mut String, number: u64) {
-    let digits = number.checked_ilog10().unwrap_or(0) as usize + 1;
-    path.push_str("0000000000".get(digits..).unwrap_or_default());
-    write!(path, "{number}").expect("writing to a string does not fail");
+impl Numbering {
+    /// Returns the path of a sequential node, given the one in its request.
+    pub(crate) fn path(self, requested: &str, number: u64) -> String {
+        let mut buffer = itoa::Buffer::new();
+        let digits = buffer.format(number);
+        let zeros = "0000000000".get(digits.len()..).unwrap_or_default();
+        if self == Self::Appended {
+            return [requested, zeros, digits].concat();
+        }
+        let prefix = name_of(requested);
+        let directory = &requested[..requested.len() - prefix.len()];
+        let number = &*[zeros, digits].concat();
+        if prefix.ends_with("__WRIT__") || prefix.ends_with("__READ__") {
+            [directory, number, prefix, number, "__lock__", number].concat()
+        } else {
+            [directory, number, prefix, number, "__WRIT__", number, "__lock__", number].concat()
+        }
+    }
 }
 
 fn has_label(name: &str) -> bool {

@@ -9,7 +9,7 @@ use crate::{
     not_a_write,
     path::{self, name_of, parent_of},
     reaping::{is_lock_note, relies_on_parent},
-    sequence::{Sequence, push_number},
+    sequence::Numbering,
     state::{
         digest::PathHash,
         node::{Data, Kind, Life, Name, Node, NodeId, Retention, TTL_MS_MAX},
@@ -41,7 +41,7 @@ impl Tree {
             Op::Delete(delete) => Ok(self.delete(delete, mzxid, work)?),
             Op::Multi(ops) => self.multi(ops, mzxids, work),
             Op::Join(join) => Ok(self.join(join, work)?),
-            Op::Leave { path } => Ok(self.leave(path, work)?),
+            Op::Leave { path, with_parent } => Ok(self.leave(path, *with_parent, work)?),
             Op::Conditional(_) if self.level() < CONDITIONAL_LEVEL => Err(Refusal::BadArguments.into()),
             Op::Conditional(conditional) => self.execute(conditional.write(), conditional.mzxids(), work),
             not_a_write!() => unreachable!("these are not writes of clients"),
@@ -49,7 +49,7 @@ impl Tree {
     }
 
     pub(crate) fn create(&mut self, create: &Create, work: &mut Work<'_>) -> Result<Reply, Refusal> {
-        self.create_in(self.nodes.find(parent_of(&create.path)), create, work)
+        self.create_in(self.nodes.find(parent_of(&create.path)), create, Numbering::Appended, work)
     }
 
     /// Creates a node whose `parent` has been looked up.
@@ -57,6 +57,7 @@ impl Tree {
         &mut self,
         parent: Option<NodeId>,
         create: &Create,
+        numbering: Numbering,
         work: &mut Work<'_>,
     ) -> Result<Reply, Refusal> {
         let (kind, is_sequential) = kind_of(create, work.author.session)?;
@@ -71,12 +72,11 @@ impl Tree {
         self.check_access(parent, Permissions::CREATE, work)?;
         self.check_new_record(create, &work.author.identities)?;
 
-        let mut path = String::with_capacity(create.path.len() + if is_sequential { 10 } else { 0 });
-        path.push_str(&create.path);
-        let sequence = is_sequential.then(|| self.next_sequence(parent, create)).transpose()?;
-        if let Some(Sequence { number, .. }) = sequence {
-            push_number(&mut path, number);
-        }
+        let sequence = is_sequential.then(|| self.next_sequence(parent, create, numbering)).transpose()?;
+        let path = match &sequence {
+            Some(sequence) => numbering.path(&create.path, sequence.number),
+            None => create.path.clone(),
+        };
         if path.len() > self.limits.path_bytes_max {
             return Err(Refusal::LimitExceeded);
         }

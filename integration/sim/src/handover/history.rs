@@ -211,6 +211,10 @@ impl History {
 
     /// The tests require each of these messages in some runs.
     fn log_coverage(&self) {
+        let has_two_nodes = |grant: &Grant| grant.holder.path.contains("-lock-");
+        if self.grants.array_windows().any(|[from, to]| has_two_nodes(from) != has_two_nodes(to)) {
+            info!("a mutex passed between the two layouts");
+        }
         let handovers = self.grants.iter().filter_map(|to| Some((&self.grants[to.handed_over_by?], to)));
         let handovers: Vec<_> = handovers.collect();
         let log = |message: &str, is_covered: &dyn Fn(&Grant, &Grant) -> bool| {

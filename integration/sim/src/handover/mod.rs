@@ -91,16 +91,16 @@ async fn delete_nodes(operator: Client, history: SharedHistory, rest: Duration, 
     }
 }
 
-/// Deletes one or both nodes of the holder or of a waiter that is about to be granted.
+/// Deletes some or all nodes of the holder or of a waiter that is about to be granted.
 async fn delete_near_the_front(operator: &Client, history: &SharedHistory) -> Result<()> {
     let names = operator.children(LOCK).await?.names;
     let first = entries(&names).into_iter().nth(machine::random().usize(..4)).context("the queue is too short")?;
     let second = names.iter().find(|name| !is_entry(name) && sequence(name) == sequence(&first) + 1);
-    let second = format!("{LOCK}/{}", second.context("the second node has been deleted")?);
-    let (deletion, paths) = match machine::random().u8(..5) {
-        0 => (Deletion::SecondNode, vec![&second]),
-        1 | 2 => (Deletion::Eviction, vec![&first]),
-        _ => (Deletion::Eviction, vec![&first, &second]),
+    let second = second.map(|name| format!("{LOCK}/{name}"));
+    let (deletion, paths) = match (machine::random().u8(..5), &second) {
+        (0, Some(second)) => (Deletion::SecondNode, vec![second]),
+        (3.., Some(second)) => (Deletion::Eviction, vec![&first, second]),
+        _ => (Deletion::Eviction, vec![&first]),
     };
     history.lock().deleting(&first, deletion);
     paths.into_iter().map(TxnOp::delete).fold(operator.txn(), quorate::Txn::op).commit().await?;
@@ -116,7 +116,7 @@ fn entries(names: &[String]) -> Vec<String> {
 }
 
 fn is_entry(name: &str) -> bool {
-    name.contains("-lock-")
+    name.contains("-lock-") || name.contains("__WRIT__")
 }
 
 fn sequence(path: &str) -> u64 {

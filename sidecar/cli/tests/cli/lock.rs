@@ -153,7 +153,7 @@ fn interrupted_waiter_leaves_the_queue() {
 
     assert_eq!(waiting.end().code, Some(128 + 2));
     eventually_blocking("the waiter left", || {
-        (setup.quorate(&["ls", "/locks/job"]).out.lines().count() == 2).then_some(())
+        (setup.quorate(&["ls", "/locks/job"]).out.lines().count() == 1).then_some(())
     });
     assert!(!setup.file("wrong").exists());
     drop(holder);
@@ -228,7 +228,7 @@ fn evicted_holder_stops_its_command() {
     let setup = Setup::start(1);
     let (holder, pid) = held(&setup, &["--on-loss", "kill"], FOREVER);
     let nodes = setup.quorate(&["ls", "/locks/job"]).out;
-    let node = nodes.lines().find(|node| node.contains("-lock-")).unwrap();
+    let node = nodes.lines().find(|node| node.contains("__lock__")).unwrap();
 
     assert_eq!(setup.quorate(&["rm", &format!("/locks/job/{node}")]).code, Some(0));
 

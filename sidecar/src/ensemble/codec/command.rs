@@ -317,10 +317,11 @@ fn op_to_proto(op: Op) -> peer::Command {
         }
         Op::Delete(delete) => Proto::Delete(delete_to_proto(delete)),
         Op::Multi(ops) => Proto::Multi(peer::Multi { ops: ops.into_iter().map(multi_op_to_proto).collect() }),
-        Op::Join(Join { first, second, if_empty }) => {
-            Proto::Create(peer::Create { join: Some(peer::Join { second, if_empty }), ..create_to_proto(first) })
+        Op::Join(Join { first, second, if_empty, is_single }) => {
+            let join = Some(peer::Join { second, if_empty, single: is_single });
+            Proto::Create(peer::Create { join, ..create_to_proto(first) })
         }
-        Op::Leave { path } => Proto::Delete(peer::Delete { path, version: 0, leave: true }),
+        Op::Leave { path, with_parent } => Proto::Delete(peer::Delete { path, version: 0, leave: true, with_parent }),
         Op::OpenSession { timeout_ms, password, client_name } => {
             Proto::OpenSession(peer::OpenSession { timeout_ms, password, client_name })
         }
@@ -356,12 +357,12 @@ fn op_from_proto(op: Option<peer::command::Op>) -> Result<Op, CommandError> {
 
     Ok(match op.ok_or(CommandError::Missing { message: "command", field: "operation" })? {
         Proto::Create(mut create) => match create.join.take() {
-            Some(peer::Join { second, if_empty }) => {
-                Op::Join(Join { first: create_from_proto(create)?, second, if_empty })
+            Some(peer::Join { second, if_empty, single }) => {
+                Op::Join(Join { first: create_from_proto(create)?, second, if_empty, is_single: single })
             }
             None => Op::Create(create_from_proto(create)?),
         },
-        Proto::Delete(peer::Delete { path, leave: true, .. }) => Op::Leave { path },
+        Proto::Delete(peer::Delete { path, leave: true, with_parent, .. }) => Op::Leave { path, with_parent },
         Proto::SetData(set) => Op::SetData(set_data_from_proto(set)),
         Proto::SetAcl(set) => Op::SetAcl(SetAcl { path: set.path, acl: acl_from_proto(set.acl), version: set.version }),
         Proto::Delete(delete) => Op::Delete(delete_from_proto(delete)),
@@ -511,7 +512,7 @@ fn set_data_from_proto(set: peer::SetData) -> SetData {
 }
 
 fn delete_to_proto(delete: Delete) -> peer::Delete {
-    peer::Delete { path: delete.path, version: delete.version, leave: false }
+    peer::Delete { path: delete.path, version: delete.version, leave: false, with_parent: false }
 }
 
 fn delete_from_proto(delete: peer::Delete) -> Delete {
@@ -586,9 +587,20 @@ mod tests {
                 MultiOp::Check(check),
             ]),
             Op::Multi(Vec::new()),
-            Op::Join(Join { first: create(CreateMode::EphemeralSequential), second: "b".into(), if_empty: true }),
-            Op::Join(Join { first: create(CreateMode::EphemeralSequential), second: String::new(), if_empty: false }),
-            Op::Leave { path: "/a".into() },
+            Op::Join(Join {
+                first: create(CreateMode::EphemeralSequential),
+                second: "b".into(),
+                if_empty: true,
+                is_single: false,
+            }),
+            Op::Join(Join {
+                first: create(CreateMode::EphemeralSequential),
+                second: String::new(),
+                if_empty: false,
+                is_single: true,
+            }),
+            Op::Leave { path: "/a".into(), with_parent: false },
+            Op::Leave { path: "/a".into(), with_parent: true },
             Op::OpenSession {
                 timeout_ms: 4000,
                 password: Bytes::from_static(b"0123456789abcdef"),

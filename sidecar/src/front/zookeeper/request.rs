@@ -17,13 +17,14 @@
 //!   node.
 //! - A null path, list or id fails with `MARSHALLING_ERROR` or another error of the request, unless clients rely on it
 //!   being treated as empty.
+//! - The creation of a kazoo lock's node also creates its missing ancestors.
 //! - Characters outside the Basic Multilingual Plane are returned unchanged, not as question marks.
 //! - An ACL stores each entry once. ZooKeeper keeps the duplicates that `auth` expands to.
 
 use bytes::Bytes;
 use quorate_tree::{
-    Acl, Check, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Identity, MultiOp, Op, Permissions, SessionId, SetAcl,
-    SetData, Zxid,
+    Acl, Check, Create, CreateMode, Delete, EPHEMERALS_AT_ONCE, Identity, Join, MultiOp, Op, Permissions, SessionId,
+    SetAcl, SetData, Zxid, is_kazoo_contender,
 };
 use quorate_wire::{
     self as wire, AddWatchMode, CreateKind, Decoder, ErrorCode, MultiRead, OpCode, RequestHeader, WatcherType,
@@ -148,7 +149,13 @@ fn convert(
     use wire::Request as Wire;
 
     let kind = match request {
-        Wire::Create(create) => RequestKind::Write(Op::Create(self::create(create)?)),
+        Wire::Create(create) => RequestKind::Write(match self::create(create)? {
+            // kazoo has seen the lock's path and would not create it again, so restore it if it has been deleted since.
+            first if is_kazoo_contender(&first) => {
+                Op::Join(Join { first, second: String::new(), if_empty: false, is_single: false })
+            }
+            create => Op::Create(create),
+        }),
         Wire::Delete(delete) => RequestKind::Write(Op::Delete(self::delete(delete))),
         Wire::SetData(set) => RequestKind::Write(Op::SetData(set_data(set))),
         Wire::SetAcl(set) => {

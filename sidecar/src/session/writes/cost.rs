@@ -18,7 +18,7 @@ fn bytes(op: &Op) -> usize {
         Op::Create(create) => of_create(create),
         Op::SetData(set) => of_set(set),
         Op::SetAcl(set) => set.path.len() + of_acl(&set.acl),
-        Op::Delete(Delete { path, .. }) | Op::Leave { path } => path.len(),
+        Op::Delete(Delete { path, .. }) | Op::Leave { path, .. } => path.len(),
         Op::Join(Join { first, second, .. }) => {
             let ancestors = first.path.matches('/').take(JOIN_ANCESTORS_MAX).count();
             2 * of_create(first) + second.len() + ancestors * first.path.len()

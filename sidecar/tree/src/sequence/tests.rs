@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Acl, Applied, Author, Command, Delete, Join, Limits, MemberId, MultiOp, Op, Reply, StreamPosition, TreeLoader,
-    state::nodes::Nodes,
+    levels::SINGLE_NODE_LEVEL, state::nodes::Nodes,
 };
 
 const RECIPES: [&str; 7] =
@@ -26,9 +26,7 @@ fn number(path: &str) -> u64 {
 #[test]
 fn numbers_are_padded_to_ten_digits() {
     for number in (0..20).map(|power| 10_u64.pow(power)).flat_map(|number| [number - 1, number]) {
-        let mut path = "/n-".to_owned();
-
-        push_number(&mut path, number);
+        let path = Numbering::Appended.path("/n-", number);
 
         assert_eq!(path, format!("/n-{number:010}"));
     }
@@ -114,10 +112,33 @@ fn entry_whose_second_node_has_no_number_creates_nothing() {
     let nodes = queue.tree.node_count();
     let first = node(LOCK, CreateMode::EphemeralSequential);
 
-    let joined = queue.apply(Op::Join(Join { first, second: "_c_1__lock__".into(), if_empty: false }));
+    let joined =
+        queue.apply(Op::Join(Join { first, second: "_c_1__lock__".into(), if_empty: false, is_single: false }));
 
     assert_eq!(joined, Err(Refusal::LimitExceeded));
     assert_eq!(queue.tree.node_count(), nodes);
+}
+
+#[test]
+fn single_nodes_wrap_only_in_an_empty_queue_and_postpone_the_wrap_of_others() {
+    for prefix in ["m__WRIT__", "r__READ__", "llatch-"] {
+        let mut queue = Queue::at_level(SINGLE_NODE_LEVEL);
+        let join = |queue: &mut Queue| {
+            let first = node(prefix, CreateMode::EphemeralSequential);
+            let join = Join { first, second: String::new(), if_empty: false, is_single: true };
+            let Ok(Reply::Created { path, .. }) = queue.apply(Op::Join(join)) else { panic!("no node") };
+            path
+        };
+        let holder = join(&mut queue);
+        queue.count_to(QUEUE_CYCLE);
+
+        let waiters = [queue.join(LOCK).unwrap(), join(&mut queue)];
+        assert_eq!(waiters.each_ref().map(|path| number(path)), [QUEUE_CYCLE, QUEUE_CYCLE + 1]);
+        waiters.into_iter().chain([holder]).for_each(|path| queue.leave(path));
+
+        let wrapped = join(&mut queue);
+        assert!(wrapped.starts_with("/0000000002") && number(&wrapped) == 2, "{wrapped}");
+    }
 }
 
 #[test]

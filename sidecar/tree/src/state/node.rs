@@ -92,7 +92,7 @@ impl Node {
         self.reapable_from_ms().filter(|_| self.life.kind() != Kind::Container(Retention::Kept))
     }
 
-    /// The time from which a command can reap the node. It ignores [`Retention`], which must not affect an outcome.
+    /// The time from which a command can reap the node. It ignores [`Retention`], on which replicas can disagree.
     pub(crate) fn reapable_from_ms(&self) -> Option<i64> {
         if self.child_count() > 0 {
             return None;

@@ -102,7 +102,7 @@ fn condition_that_no_operation_would_check_is_invalid() {
         (Op::Create(creation.clone()), vec![mzxid]),
         (Op::Multi(vec![MultiOp::Create(creation)]), vec![mzxid]),
         (Op::Multi(vec![check("/a", -1)]), vec![None, mzxid]),
-        (Op::Leave { path: "/a".into() }, vec![mzxid]),
+        (Op::Leave { path: "/a".into(), with_parent: false }, vec![mzxid]),
         (conditional(deletion.clone(), &[mzxid]), vec![mzxid]),
         (deletion, vec![None, mzxid]),
     ] {

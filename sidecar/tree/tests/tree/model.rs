@@ -232,13 +232,20 @@ impl Model {
                     reason.into()
                 })
             }
-            Op::Leave { path } => {
+            Op::Leave { path, with_parent } => {
                 let owned = self.ephemerals(author.session);
                 let czxid = owned.contains(path).then(|| self.nodes[path].stat.czxid).ok_or(Refusal::NoNode)?;
                 let mut entry: Vec<_> = owned.into_iter().filter(|path| self.nodes[path].stat.czxid == czxid).collect();
                 entry.sort();
                 for path in entry {
                     self.remove(&path, changes);
+                }
+                let queue = parent(path);
+                let node = &self.nodes[&queue];
+                let is_implicit = node.mode == CreateMode::Parent && !node.is_kept && node.stat.data_length == 0;
+                let is_own = is_implicit && node.stat.czxid == czxid;
+                if *with_parent && self.level >= 10 && is_own && self.children(&queue).is_empty() {
+                    self.remove(&queue, changes);
                 }
                 Ok(Reply::Done)
             }
@@ -547,7 +554,8 @@ impl Model {
         stamp_ms: i64,
         changes: &mut Vec<Change>,
     ) -> Result<Reply, Refusal> {
-        let Join { first, second, if_empty } = join;
+        let Join { first, second, if_empty, is_single } = join;
+        assert!(!is_single, "such names exceed the model's limit for paths");
         if first.mode != CreateMode::EphemeralSequential || second.contains('/') {
             return Err(Refusal::BadArguments);
         }

@@ -55,7 +55,7 @@ enum What {
     Client(ClientOp),
     Multi(Vec<ClientOp>),
     Join { base: At, rest: &'static str, data: u8, acl: usize, second: &'static str, if_empty: bool },
-    Leave { path: At },
+    Leave { path: At, with_parent: bool },
     Open { password_bytes: usize },
     Attach { session: usize, is_wrong: bool },
     Close { nodes_max: u32 },
@@ -222,7 +222,7 @@ fn what() -> BoxedStrategy<What> {
         20 => client_op().prop_map(What::Client),
         8 => prop::collection::vec(client_op(), 0..6).prop_map(What::Multi),
         5 => join(),
-        5 => known().prop_map(|path| What::Leave { path }),
+        5 => (known(), any::<bool>()).prop_map(|(path, with_parent)| What::Leave { path, with_parent }),
         3 => prop_oneof![20 => Just(16), 1 => Just(15)].prop_map(|password_bytes| What::Open { password_bytes }),
         2 => (0..5_usize, prop::bool::weighted(0.2)).prop_map(|(session, is_wrong)| What::Attach { session, is_wrong }),
         1 => nodes_max().prop_map(|nodes_max| What::Close { nodes_max }),
@@ -440,9 +440,9 @@ impl World {
             What::Join { base, rest, data: length, acl: which, second, if_empty } => {
                 let path = format!("{}{rest}", self.path(base).trim_end_matches('/'));
                 let first = Create { path, data: data(length), mode: CreateMode::EphemeralSequential, acl: acl(which) };
-                Op::Join(Join { first, second: second.into(), if_empty })
+                Op::Join(Join { first, second: second.into(), if_empty, is_single: false })
             }
-            What::Leave { path } => Op::Leave { path: self.path(path) },
+            What::Leave { path, with_parent } => Op::Leave { path: self.path(path), with_parent },
             What::Open { password_bytes } => Op::OpenSession {
                 timeout_ms: 4_000,
                 password: Bytes::from(vec![b'p'; password_bytes]),

@@ -2,10 +2,10 @@
 
 use quorate_tree::{
     AccessMode, AccessRules, Author, Create, CreateMode, Grant, GrowthKind, JOIN_ANCESTORS_MAX, Join, Op, Permissions,
-    QUEUE_LEVEL, Refusal, Reply, Zxid,
+    QUEUE_LEVEL, Refusal, Reply, SINGLE_NODE_LEVEL, Zxid,
 };
 
-use crate::driver::{Driver, create, delete, entry, identity, named, set_acl};
+use crate::driver::{Driver, create, delete, entry, identity, named, set, set_acl};
 
 fn start() -> (Driver, Author) {
     let mut driver = Driver::new();
@@ -17,7 +17,11 @@ fn start() -> (Driver, Author) {
 /// An entry with two nodes.
 fn join(queue: &str) -> Join {
     let first = create(&format!("{queue}/first-"), CreateMode::EphemeralSequential);
-    Join { first, second: "second-".into(), if_empty: false }
+    Join { first, second: "second-".into(), if_empty: false, is_single: false }
+}
+
+fn leave(path: String) -> Op {
+    Op::Leave { path, with_parent: false }
 }
 
 /// Joins the queue, and returns the path of the first node.
@@ -43,7 +47,7 @@ fn join_and_leave_are_rejected_below_their_feature_level() {
     let path = driver.create(&author, "/own", CreateMode::Ephemeral);
 
     driver.refused(&author, Op::Join(join("/lock")), Refusal::BadArguments);
-    driver.refused(&author, Op::Leave { path }, Refusal::BadArguments);
+    driver.refused(&author, leave(path), Refusal::BadArguments);
 }
 
 #[test]
@@ -133,10 +137,10 @@ fn leave_deletes_only_the_nodes_of_its_entry() {
     let first = joined(&mut driver, &author, "/lock");
     joined(&mut driver, &author, "/lock");
 
-    driver.accepted(&author, Op::Leave { path: first.clone() });
+    driver.accepted(&author, leave(first.clone()));
 
     assert_eq!(sorted_children(&driver, "/lock"), ["first-0000000002", "second-0000000003"]);
-    driver.refused(&author, Op::Leave { path: first }, Refusal::NoNode);
+    driver.refused(&author, leave(first), Refusal::NoNode);
 }
 
 #[test]
@@ -145,7 +149,7 @@ fn leave_succeeds_without_the_second_node() {
     let path = joined(&mut driver, &author, "/lock");
     driver.accepted(&author, Op::Delete(delete("/lock/second-0000000001", -1)));
 
-    driver.accepted(&author, Op::Leave { path });
+    driver.accepted(&author, leave(path));
 
     assert!(driver.children("/lock").is_empty());
 }
@@ -156,8 +160,8 @@ fn leave_deletes_no_node_that_its_session_does_not_own() {
     let other = driver.open();
     let path = joined(&mut driver, &author, "/lock");
 
-    driver.refused(&other, Op::Leave { path }, Refusal::NoNode);
-    driver.refused(&author, Op::Leave { path: "/lock".into() }, Refusal::NoNode);
+    driver.refused(&other, leave(path), Refusal::NoNode);
+    driver.refused(&author, leave("/lock".into()), Refusal::NoNode);
 }
 
 #[test]
@@ -169,7 +173,7 @@ fn leave_needs_no_permission() {
     driver.own(Op::SetAccess { rules: rules.into(), replaces: Zxid(0) }).outcome.unwrap();
     driver.refused(&author, Op::Join(join("/lock")), Refusal::NoAuth);
 
-    driver.accepted(&author, Op::Leave { path });
+    driver.accepted(&author, leave(path));
 
     assert_eq!(driver.tree.ephemeral_bytes(author.session), 0);
 }
@@ -190,6 +194,101 @@ fn growth_of_a_join_covers_its_ancestors_and_nodes() {
         assert_eq!(growth.entry_bytes > 0, kind == GrowthKind::Container);
         assert!(growth.entry_bytes < growth.bytes);
     }
-    let leave = Op::Leave { path: "/locks/a/first-0000000000".into() };
-    assert_eq!(driver.tree.growth(&leave, author.session).bytes, 0);
+    assert_eq!(driver.tree.growth(&leave("/locks/a/first-0000000000".into()), author.session).bytes, 0);
+}
+
+fn start_at(level: u32) -> (Driver, Author) {
+    let (mut driver, author) = start();
+    driver.own(Op::RaiseLevel { level });
+    (driver, author)
+}
+
+/// Joins with a single node, and returns its path.
+#[track_caller]
+fn joined_single(driver: &mut Driver, author: &Author, path: &str) -> String {
+    let first = create(path, CreateMode::EphemeralSequential);
+    match driver.accepted(author, Op::Join(Join { first, second: String::new(), if_empty: false, is_single: true })) {
+        Reply::Created { path, .. } => path,
+        other => panic!("unexpected reply: {other:?}"),
+    }
+}
+
+#[test]
+fn single_node_has_its_number_wherever_a_client_looks_for_it() {
+    let (mut driver, author) = start_at(SINGLE_NODE_LEVEL);
+
+    let paths = ["/q/m__WRIT__", "/q/r__READ__", "/q/llatch-"].map(|path| joined_single(&mut driver, &author, path));
+
+    let expected = [
+        "/q/0000000000m__WRIT__0000000000__lock__0000000000",
+        "/q/0000000001r__READ__0000000001__lock__0000000001",
+        "/q/0000000002llatch-0000000002__WRIT__0000000002__lock__0000000002",
+    ];
+    assert_eq!(paths, expected);
+}
+
+/// Members of 0.9.0 apply the same commands without knowing these fields.
+#[test]
+fn single_node_and_its_parent_are_ordinary_below_their_feature_level() {
+    let (mut driver, author) = start_at(SINGLE_NODE_LEVEL - 1);
+
+    let path = joined_single(&mut driver, &author, "/q/m__WRIT__");
+    driver.accepted(&author, Op::Leave { path: path.clone(), with_parent: true });
+
+    assert_eq!(path, "/q/m__WRIT__0000000000");
+    assert!(driver.exists("/q"));
+}
+
+#[test]
+fn leave_deletes_the_parent_that_its_join_created_and_no_other_ancestor() {
+    for with_parent in [false, true] {
+        let (mut driver, author) = start_at(SINGLE_NODE_LEVEL);
+        let path = joined_single(&mut driver, &author, "/locks/a/m__WRIT__");
+
+        driver.accepted(&author, Op::Leave { path, with_parent });
+
+        assert_eq!((driver.exists("/locks/a"), driver.exists("/locks")), (!with_parent, true));
+    }
+}
+
+#[test]
+fn leave_keeps_a_parent_that_is_in_use_or_that_a_client_relies_on() {
+    let uses = [
+        Op::SetData(set("/q", "", -1)),
+        Op::SetAcl(set_acl("/q", vec![entry(Permissions::ALL, "world", "anyone")], -1)),
+        Op::Create(create("/q/child", CreateMode::Persistent)),
+        Op::Join(join("/q")),
+    ];
+    for op in uses {
+        let (mut driver, author) = start_at(SINGLE_NODE_LEVEL);
+        let path = joined_single(&mut driver, &author, "/q/m__WRIT__");
+        driver.accepted(&author, op.clone());
+
+        driver.accepted(&author, Op::Leave { path, with_parent: true });
+
+        assert!(driver.exists("/q"), "{op:?}");
+    }
+}
+
+#[test]
+fn leave_keeps_a_parent_that_its_join_did_not_create() {
+    let (mut driver, author) = start_at(SINGLE_NODE_LEVEL);
+    driver.create(&author, "/q", CreateMode::Parent);
+    let path = joined_single(&mut driver, &author, "/q/m__WRIT__");
+
+    driver.accepted(&author, Op::Leave { path, with_parent: true });
+
+    assert!(driver.exists("/q"));
+}
+
+#[test]
+fn leave_keeps_a_parent_in_which_kazoo_has_queued() {
+    let (mut driver, author) = start_at(SINGLE_NODE_LEVEL);
+    let path = joined_single(&mut driver, &author, "/q/m__WRIT__");
+    let kazoo = driver.create(&author, "/q/0a1b__lock__", CreateMode::EphemeralSequential);
+    driver.accepted(&author, Op::Delete(delete(&kazoo, -1)));
+
+    driver.accepted(&author, Op::Leave { path, with_parent: true });
+
+    assert!(driver.exists("/q"));
 }
