@@ -32,13 +32,13 @@ impl fmt::Display for Holding {
 }
 
 /// The holdings of one client, in order of acquisition.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Holdings {
     /// Keyed by an increasing number.
-    held: Arc<Mutex<BTreeMap<u64, Holding>>>,
+    held: Mutex<BTreeMap<u64, Holding>>,
     metrics: Metrics,
     /// The number of holdings of each kind. Its lock serializes gauge updates, so that the last reported count is current.
-    counts: Arc<Mutex<BTreeMap<&'static str, u64>>>,
+    counts: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 /// A guard for an entry in [`Client::holdings`](crate::Client::holdings), created by
@@ -46,16 +46,16 @@ pub(crate) struct Holdings {
 #[derive(Debug)]
 #[must_use = "dropping the guard removes the entry"]
 pub struct Declared {
-    holdings: Holdings,
+    holdings: Arc<Holdings>,
     number: u64,
 }
 
 impl Holdings {
-    pub(crate) fn new(metrics: Metrics) -> Self {
-        Self { metrics, ..Self::default() }
+    pub(crate) fn new(metrics: Metrics) -> Arc<Self> {
+        Arc::new(Self { metrics, ..Self::default() })
     }
 
-    pub(crate) fn add(&self, kind: &'static str, path: &str, detail: String) -> Declared {
+    pub(crate) fn add(self: &Arc<Self>, kind: &'static str, path: &str, detail: String) -> Declared {
         let holding = Holding { kind, path: path.to_owned(), detail, since: SystemTime::now() };
         let mut held = self.held.lock();
         let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn dropped_holding_is_removed_from_the_list() {
-        let holdings = Holdings::default();
+        let holdings = Arc::<Holdings>::default();
         let first = holdings.add("lock", "/locks/a", "token 7".into());
         let second = holdings.add("leader", "/orders/leader", String::new());
 

@@ -14,7 +14,11 @@ use super::{
     admission::{Admission, Claim, RunOptions},
     key,
 };
-use crate::{Live, Result, paths, queue::losses, task::OnOverrun};
+use crate::{
+    Live, Result, paths,
+    queue::{Label, WaitQueue, losses},
+    task::OnOverrun,
+};
 
 /// The longest node name that a key can have.
 const NAME_BYTES_MAX: usize = 3 * key::KEY_BYTES_MAX;
@@ -136,8 +140,9 @@ impl Locks {
 
     fn mutex_with(&self, client: &Client, key: &str) -> Mutex {
         let path = paths::join(&self.root, &key::node_name(key));
-        let mutex = Mutex::new(client, path).expect("the root was validated with the longest name");
-        Mutex { release_delay: self.options.policy.release_delay, ..mutex }
+        // The root was validated with the longest name.
+        let queue = WaitQueue::at_valid_path(client, path, Label::LOCK, "lock");
+        Mutex { queue, release_delay: self.options.policy.release_delay }
     }
 
     /// Waits for the [lock of `key`](Locks::mutex), runs `work` under it as a separate task, and returns its result.

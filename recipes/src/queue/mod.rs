@@ -66,7 +66,6 @@ pub(crate) const REVOKE: &[u8] = b"__REVOKE__";
 /// A wait queue at one path.
 #[derive(Debug, Clone)]
 pub(crate) struct WaitQueue {
-    client: Client,
     label: Label,
     recipe: &'static str,
     /// See [`tagged`](crate::tagged).
@@ -78,9 +77,10 @@ pub(crate) struct WaitQueue {
     shared: Arc<Shared>,
 }
 
-/// The path of a queue, and what the clones of a handle have learned about it.
+/// What the clones of a handle share. Each request clones its handle, and all threads contend for a client's counters.
 #[derive(Debug)]
 struct Shared {
+    client: Client,
     path: String,
     parent: ParentHint,
     /// Whether the last attempt to acquire without waiting failed.
@@ -132,8 +132,13 @@ impl WaitQueue {
         let path = path.into();
         paths::validate(&path)?;
         losses::declare(client, recipe);
-        let shared = Arc::new(Shared { path, parent: ParentHint::default(), was_busy: AtomicBool::new(false) });
-        Ok(Self { client: client.clone(), label, recipe, tag: None, description: None, id: None, shared })
+        Ok(Self::at_valid_path(client, path, label, recipe))
+    }
+
+    /// Like [`WaitQueue::new`], for a caller that has validated the path and declared the recipe's metrics.
+    pub(crate) fn at_valid_path(client: &Client, path: String, label: Label, recipe: &'static str) -> Self {
+        let shared = Shared { client: client.clone(), path, parent: ParentHint::default(), was_busy: false.into() };
+        Self { label, recipe, tag: None, description: None, id: None, shared: Arc::new(shared) }
     }
 
     /// Makes the contender a candidate with this ID.
@@ -147,7 +152,7 @@ impl WaitQueue {
     }
 
     pub(crate) fn client(&self) -> &Client {
-        &self.client
+        &self.shared.client
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -160,18 +165,18 @@ impl WaitQueue {
 
     /// The names of all children, in byte order.
     async fn children(&self) -> quorate::Result<Vec<String>> {
-        Ok(self.client.children(self.path()).opt().await?.map(|list| list.names).unwrap_or_default())
+        Ok(self.client().children(self.path()).opt().await?.map(|list| list.names).unwrap_or_default())
     }
 
     /// The turn that a new contender would get, and the name of the first one.
     pub(crate) async fn peek(&self, mode: TurnMode) -> quorate::Result<Turn> {
         let query = TurnQuery { path: self.path(), prefix: self.label.as_str(), nodes: 0, limit: 0 };
-        Ok(query.read(&self.client, mode).await?.turn)
+        Ok(query.read(self.client(), mode).await?.turn)
     }
 
     /// The contenders and their data. Those that leave during the call are omitted.
     pub(crate) async fn participants(&self) -> Result<Vec<Participant>> {
-        let list = self.client.children(self.path()).linearizable().opt().await?;
+        let list = self.client().children(self.path()).linearizable().opt().await?;
         self.read_all(list.map(|list| list.names).unwrap_or_default()).await
     }
 
@@ -206,7 +211,7 @@ impl WaitQueue {
     /// Returns `None` unless the child exists and is ephemeral.
     async fn read(&self, name: String) -> quorate::Result<Option<Participant>> {
         let path = self.child(&name);
-        let node = self.client.get(&path).opt().await?;
+        let node = self.client().get(&path).opt().await?;
         Ok(node.filter(|node| node.stat.ephemeral_owner.is_some()).map(|Node { stat, data, .. }| {
             Participant::new(path, stat.czxid, stat.ephemeral_owner, stat.ctime_ms, &data)
         }))
@@ -218,13 +223,13 @@ impl WaitQueue {
         let mut nodes = vec![participant.path.clone()];
         let others = self.children().await?.into_iter().filter(|other| name::may_share_entry(name, other));
         for path in others.map(|other| self.child(&other)) {
-            if self.client.exists(&path).await?.is_some_and(|stat| stat.czxid == participant.token.0) {
+            if self.client().exists(&path).await?.is_some_and(|stat| stat.czxid == participant.token.0) {
                 nodes.push(path);
             }
         }
-        let deleted = match nodes.iter().fold(self.client.txn(), quorate::Txn::delete).commit().await {
+        let deleted = match nodes.iter().fold(self.client().txn(), quorate::Txn::delete).commit().await {
             Err(quorate::Error::Txn { source, .. }) if matches!(*source, quorate::Error::NoNode { .. }) => {
-                entry::delete_each(&self.client, &nodes).await
+                entry::delete_each(self.client(), &nodes).await
             }
             Err(quorate::Error::Txn { source, .. }) => Err(*source),
             result => result.map(drop),
@@ -237,7 +242,7 @@ impl WaitQueue {
 
     /// Asks a contender to release. Succeeds if it has already left.
     pub(crate) async fn revoke(&self, participant: &Participant) -> Result<()> {
-        match self.client.set(&participant.path, REVOKE).await {
+        match self.client().set(&participant.path, REVOKE).await {
             Ok(_) | Err(quorate::Error::NoNode { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }

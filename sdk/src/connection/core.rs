@@ -30,7 +30,7 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) clock: Clock,
     pub(crate) metrics: Metrics,
-    pub(crate) holdings: Holdings,
+    pub(crate) holdings: Arc<Holdings>,
     pub(crate) endpoints: Endpoints,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) states: StateLog,

@@ -11,7 +11,7 @@ use std::{
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Acl, Create, CreateMode, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid, history_path::HistoryPath,
+    Acl, CreateMode, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid, command::NewNode, history_path::HistoryPath,
     levels::HISTORY_LEVEL, not_a_write, path::parent_of,
 };
 
@@ -196,7 +196,7 @@ impl Access {
         let grants = |action| self.granted_by(identities, action).is_some();
         let single = |action| (!grants(action)).then(|| Refusal::NoAuth.into());
         match op {
-            Op::Create(create) | Op::Join(Join { first: create, .. }) => single(to_create(create)),
+            Op::Create(create) | Op::Join(Join { first: create, .. }) => single(to_create(create.node())),
             Op::SetData(set) => single(AccessRequest::Write(&set.path)),
             Op::SetAcl(set) => single(AccessRequest::SetAcl(&set.path)),
             Op::Delete(delete) => single(AccessRequest::Write(&delete.path)),
@@ -294,29 +294,29 @@ fn is_within(path: &str, top: &str) -> bool {
 
 fn of_part(op: &MultiOp) -> AccessRequest<'_> {
     match op {
-        MultiOp::Create(create) => to_create(create),
+        MultiOp::Create(create) => to_create(create.node()),
         MultiOp::SetData(set) => AccessRequest::Write(&set.path),
         MultiOp::Delete(delete) => AccessRequest::Write(&delete.path),
         MultiOp::Check(check) => AccessRequest::Read(&check.path),
     }
 }
 
-pub(crate) fn to_create(create: &Create) -> AccessRequest<'_> {
+pub(crate) fn to_create(create: NewNode<'_>) -> AccessRequest<'_> {
     static OPEN: LazyLock<[Acl; 1]> = LazyLock::new(|| [Acl::open()]);
-    let is_empty = create.data.as_ref().is_none_or(bytes::Bytes::is_empty) && create.acl == *OPEN;
+    let is_empty = create.data.is_none_or(<[u8]>::is_empty) && create.acl == *OPEN;
     match create.mode {
         CreateMode::Persistent | CreateMode::Container | CreateMode::Parent if is_empty => {
-            AccessRequest::MakeWay(&create.path)
+            AccessRequest::MakeWay(create.path)
         }
         CreateMode::Persistent
         | CreateMode::Ephemeral
         | CreateMode::Container
         | CreateMode::Parent
-        | CreateMode::PersistentWithTtl { .. } => AccessRequest::Write(&create.path),
+        | CreateMode::PersistentWithTtl { .. } => AccessRequest::Write(create.path),
         // The final name gets a suffix, so the node is a sibling of the requested path. Check the parent.
         CreateMode::PersistentSequential
         | CreateMode::EphemeralSequential
-        | CreateMode::PersistentSequentialWithTtl { .. } => AccessRequest::Write(parent_of(&create.path)),
+        | CreateMode::PersistentSequentialWithTtl { .. } => AccessRequest::Write(parent_of(create.path)),
     }
 }
 

@@ -251,6 +251,21 @@ pub struct Create {
     pub acl: Vec<Acl>,
 }
 
+/// A borrowed [`Create`], so that a command can create further nodes without copying their parts.
+#[derive(Clone, Copy)]
+pub(crate) struct NewNode<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) data: Option<&'a [u8]>,
+    pub(crate) mode: CreateMode,
+    pub(crate) acl: &'a [Acl],
+}
+
+impl Create {
+    pub(crate) fn node(&self) -> NewNode<'_> {
+        NewNode { path: &self.path, data: self.data.as_deref(), mode: self.mode, acl: &self.acl }
+    }
+}
+
 /// An entry of a wait queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Join {

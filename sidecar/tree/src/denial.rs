@@ -27,7 +27,8 @@ impl Tree {
     #[must_use]
     pub fn explain_denied_write(&self, op: &Op, failed_op: Option<u32>, identities: &[Identity]) -> Option<String> {
         let create = |create: &Create| {
-            let denial = self.explain(to_create(create), parent_of(&create.path), Permissions::CREATE, identities);
+            let denial =
+                self.explain(to_create(create.node()), parent_of(&create.path), Permissions::CREATE, identities);
             denial.or_else(|| explain_record(&create.path))
         };
         let set = |path| {

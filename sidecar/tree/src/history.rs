@@ -8,7 +8,8 @@
 //! settings or applications.
 
 use crate::{
-    Create, Identity, Refusal, Tree, caller_name,
+    Identity, Refusal, Tree, caller_name,
+    command::NewNode,
     history_path::{HistoryPath, SUFFIX},
     levels::HISTORY_LEVEL,
     path::parent_of,
@@ -22,16 +23,16 @@ const DIRECTORY_BYTES_MAX: u64 = 8 << 20;
 impl Tree {
     /// Rejects a record that does not name its creator or fit into its directory, and a node below a record, which would
     /// prevent its pruning.
-    pub(crate) fn check_new_record(&self, create: &Create, identities: &[Identity]) -> Result<(), Refusal> {
-        let Some(record) = self.protected_record(&create.path, identities) else { return Ok(()) };
+    pub(crate) fn check_new_record(&self, create: NewNode<'_>, identities: &[Identity]) -> Result<(), Refusal> {
+        let Some(record) = self.protected_record(create.path, identities) else { return Ok(()) };
         let author = record_author(identities).unwrap_or_default();
-        let rest = create.data.as_deref().and_then(|data| data.strip_prefix(author.as_bytes()));
+        let rest = create.data.and_then(|data| data.strip_prefix(author.as_bytes()));
         let is_named = rest.is_some_and(|rest| rest.starts_with(b"\n"));
         if !is_named || record.contains('/') {
             return Err(Refusal::NoAuth);
         }
-        let (nodes, bytes) = self.subtree_totals(parent_of(&create.path));
-        let bytes = bytes + create.data.as_ref().map_or(0, |data| data.len() as u64);
+        let (nodes, bytes) = self.subtree_totals(parent_of(create.path));
+        let bytes = bytes + create.data.map_or(0, |data| data.len() as u64);
         if nodes < DIRECTORY_NODES_MAX && bytes <= DIRECTORY_BYTES_MAX { Ok(()) } else { Err(Refusal::QuotaExceeded) }
     }
 

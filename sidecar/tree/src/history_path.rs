@@ -16,7 +16,7 @@ pub(crate) struct HistoryPath<'a> {
 impl<'a> HistoryPath<'a> {
     pub(crate) fn parse(path: &'a str) -> Option<Self> {
         // Almost every path fails this check, which is much cheaper than searching for positions.
-        if !path.contains(SUFFIX) {
+        if memchr::memchr(b'.', path.as_bytes()).is_none() || !path.contains(SUFFIX) {
             return None;
         }
         let mut splits = path.match_indices(SUFFIX).map(|(at, _)| (&path[..at], &path[at + SUFFIX.len()..]));

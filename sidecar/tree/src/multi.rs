@@ -1,5 +1,7 @@
 //! Multis: their operations are applied in sequence, and rolled back if one of them fails.
 
+use smallvec::SmallVec;
+
 use crate::{
     MultiOp, Outcome, Refusal, Refused, Reply, Tree, Zxid,
     path::parent_of,
@@ -12,7 +14,7 @@ impl Tree {
         if ops.len() > self.limits.multi_ops_max {
             return Err(Refusal::LimitExceeded.into());
         }
-        work.undo = Some(Vec::new());
+        work.undo = Some(SmallVec::new());
         let mut replies = Vec::with_capacity(ops.len());
         for (index, op) in ops.iter().enumerate() {
             let mzxid = mzxids.get(index).copied().flatten();

@@ -1,8 +1,11 @@
 //! The commands that join and leave a wait queue.
 
+use smallvec::SmallVec;
+
 use crate::{
-    Create, CreateMode, Join, Refusal, Reply, Tree,
+    CreateMode, Join, Refusal, Reply, Tree,
     access::to_create,
+    command::NewNode,
     levels::{QUEUE_LEVEL, SINGLE_NODE_LEVEL},
     path::{name_of, parent_of},
     sequence::Numbering,
@@ -19,7 +22,7 @@ impl Tree {
         if self.level() < QUEUE_LEVEL || !is_valid {
             return Err(Refusal::BadArguments);
         }
-        work.undo = Some(Vec::new());
+        work.undo = Some(SmallVec::new());
         self.create_entry(join, work).inspect_err(|_| self.roll_back(work))
     }
 
@@ -27,11 +30,10 @@ impl Tree {
         let Join { first, second, if_empty, is_single } = join;
         let (missing, mut parent) = self.missing_ancestors(&first.path);
         for ancestor in missing.into_iter().rev() {
-            let data = Some(Default::default());
-            let node = Create { path: ancestor.to_owned(), data, mode: CreateMode::Parent, acl: first.acl.clone() };
+            let node = NewNode { path: ancestor, data: Some(&[]), mode: CreateMode::Parent, acl: &first.acl };
             // The client then creates the ancestors itself, and gets an error that names the right one.
-            if self.access.would_refuse(&work.author.identities, to_create(&node))
-                || self.create_in(parent, &node, Numbering::Appended, work).is_err()
+            if self.access.would_refuse(&work.author.identities, to_create(node))
+                || self.create_in(parent, node, Numbering::Appended, work).is_err()
             {
                 return Err(Refusal::NoNode);
             }
@@ -39,22 +41,24 @@ impl Tree {
         }
         let is_single = *is_single && self.level() >= SINGLE_NODE_LEVEL;
         let numbering = if is_single { Numbering::ForAllClients } else { Numbering::Appended };
-        let reply = self.create_in(parent, first, numbering, work)?;
+        let reply = self.create_in(parent, first.node(), numbering, work)?;
         if *if_empty && parent.is_some_and(|id| self.nodes.get(id).child_count() > 1) {
             return Err(Refusal::NotEmpty);
         }
         if !second.is_empty() {
             let directory = &first.path[..first.path.len() - name_of(&first.path).len()];
             let path = [directory, second].concat();
-            let second = Create { path, data: first.data.clone(), mode: first.mode, acl: first.acl.clone() };
-            self.create_in(parent, &second, Numbering::Appended, work)?;
+            self.create_in(parent, NewNode { path: &path, ..first.node() }, Numbering::Appended, work)?;
         }
         Ok(reply)
     }
 
     /// The ancestors of `path` that a [`Join`] would create, the nearest first, and the node above them if it exists.
-    pub(crate) fn missing_ancestors<'a>(&self, mut path: &'a str) -> (Vec<&'a str>, Option<NodeId>) {
-        let mut missing = Vec::new();
+    pub(crate) fn missing_ancestors<'a>(
+        &self,
+        mut path: &'a str,
+    ) -> (SmallVec<[&'a str; JOIN_ANCESTORS_MAX]>, Option<NodeId>) {
+        let mut missing = SmallVec::new();
         loop {
             path = parent_of(path);
             let found = self.nodes.find(path);
@@ -81,7 +85,7 @@ impl Tree {
         let entry = owned.range((czxid, NodeId(0))..=(czxid, NodeId(u32::MAX)));
         // In path order, because node ids differ between replicas.
         let path_of = |id| if id == first_id { path.to_owned() } else { self.nodes.path(id) };
-        let mut nodes: Vec<_> = entry.map(|(_, id)| (path_of(*id), *id)).collect();
+        let mut nodes: SmallVec<[_; 2]> = entry.map(|(_, id)| (path_of(*id), *id)).collect();
         nodes.sort_unstable();
         for (path, id) in nodes {
             self.remove(id, path, work);

@@ -26,7 +26,9 @@ use std::{
 };
 
 use crate::{
-    Create, CreateMode, MultiOp, Op, Reap, Tree, Zxid, not_a_write,
+    Create, CreateMode, MultiOp, Op, Reap, Tree, Zxid,
+    command::NewNode,
+    not_a_write,
     path::{name_of, parent_of},
     state::node::{Kind, NodeId, Retention},
 };
@@ -37,20 +39,20 @@ pub(crate) fn is_lock_note(data: &[u8]) -> bool {
 }
 
 /// Whether the client that creates this node expects the parent to outlive it.
-pub(crate) fn relies_on_parent(create: &Create) -> bool {
+pub(crate) fn relies_on_parent(create: NewNode<'_>) -> bool {
     match create.mode {
         // A new parent would issue the same sequence numbers again.
         CreateMode::PersistentSequential | CreateMode::PersistentSequentialWithTtl { .. } => true,
-        _ => is_kazoo_contender(create),
+        mode => is_kazoo_contender(create.path, mode),
     }
 }
 
-/// Whether this creates a contender of kazoo, whose locks check only once that their path exists.
+/// Whether a create with this path and mode is that of a contender of kazoo, whose locks check only once that their path exists.
 #[must_use]
-pub fn is_kazoo_contender(create: &Create) -> bool {
-    let is_lock = create.path.ends_with("__lock__") || create.path.ends_with("__rlock__");
+pub fn is_kazoo_contender(path: &str, mode: CreateMode) -> bool {
+    let is_lock = path.ends_with("__lock__") || path.ends_with("__rlock__");
     // The nodes that Quorate creates for kazoo start with `_c_`.
-    create.mode == CreateMode::EphemeralSequential && is_lock && !name_of(&create.path).starts_with("_c_")
+    mode == CreateMode::EphemeralSequential && is_lock && !name_of(path).starts_with("_c_")
 }
 
 /// The reapable nodes, ordered by due time.
@@ -99,7 +101,7 @@ impl Tree {
     #[must_use]
     pub fn parents_written_by<'a>(&self, op: &'a Op) -> Vec<&'a str> {
         let of_create =
-            |create: &'a Create| if relies_on_parent(create) { parent_of(&create.path) } else { &create.path };
+            |create: &'a Create| if relies_on_parent(create.node()) { parent_of(&create.path) } else { &create.path };
         let mut paths = match op {
             Op::Create(create) => vec![of_create(create)],
             Op::SetData(set) => vec![&*set.path],

@@ -7,7 +7,7 @@
 //! A ZooKeeper client identifies a contender only by its name. The labels are listed here as well as in the clients,
 //! because the result of a stored command must never change.
 
-use crate::{Create, CreateMode, Refusal, Tree, levels::WRAP_LEVEL, path::name_of, state::node::NodeId};
+use crate::{CreateMode, Refusal, Tree, command::NewNode, levels::WRAP_LEVEL, path::name_of, state::node::NodeId};
 
 /// The number of a contender equals its parent's count of children, modulo this.
 #[doc(hidden)]
@@ -37,12 +37,12 @@ impl Tree {
     pub(crate) fn next_sequence(
         &self,
         parent: NodeId,
-        create: &Create,
+        create: NewNode<'_>,
         numbering: Numbering,
     ) -> Result<Sequence, Refusal> {
         let created = self.nodes.get(parent).created();
         let mut queue_base = self.nodes.get(parent).queue_base();
-        let prefix = name_of(&create.path);
+        let prefix = name_of(create.path);
         let is_single = numbering == Numbering::ForAllClients;
         if created < QUEUE_CYCLE || self.level() < WRAP_LEVEL || !(is_single || has_label(prefix)) {
             return Ok(Sequence { number: created, queue_base });
@@ -71,17 +71,24 @@ impl Numbering {
         let mut buffer = itoa::Buffer::new();
         let digits = buffer.format(number);
         let zeros = "0000000000".get(digits.len()..).unwrap_or_default();
-        if self == Self::Appended {
-            return [requested, zeros, digits].concat();
-        }
         let prefix = name_of(requested);
-        let directory = &requested[..requested.len() - prefix.len()];
-        let number = &*[zeros, digits].concat();
-        if prefix.ends_with("__WRIT__") || prefix.ends_with("__READ__") {
-            [directory, number, prefix, number, "__lock__", number].concat()
-        } else {
-            [directory, number, prefix, number, "__WRIT__", number, "__lock__", number].concat()
+        // Each of these is followed by the number.
+        let parts: &[&str] = match self {
+            Self::Appended => &[requested],
+            Self::ForAllClients => {
+                let directory = &requested[..requested.len() - prefix.len()];
+                if prefix.ends_with("__WRIT__") || prefix.ends_with("__READ__") {
+                    &[directory, prefix, "__lock__"]
+                } else {
+                    &[directory, prefix, "__WRIT__", "__lock__"]
+                }
+            }
+        };
+        let mut path = String::with_capacity(parts.iter().map(|part| part.len() + zeros.len() + digits.len()).sum());
+        for part in parts {
+            path.extend([part, zeros, digits]);
         }
+        path
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use smallvec::SmallVec;
+
 use crate::{
     Author, Change, Permissions, Zxid,
     state::node::{AclId, Data, NodeId},
@@ -14,7 +16,7 @@ pub(crate) struct Work<'a> {
     pub(crate) author: &'a Author,
     pub(crate) changes: Vec<Change>,
     /// The undo log of a multi, oldest first.
-    pub(crate) undo: Option<Vec<Undo>>,
+    pub(crate) undo: Option<SmallVec<[Undo; 2]>>,
     /// Cached results of expensive ACL checks. An interned ACL does not change during a command.
     pub(crate) checked: HashMap<(AclId, Permissions), bool>,
 }

@@ -5,6 +5,7 @@ use crate::{
     AccessMode, Acl, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal, Reply, SessionEnd,
     SessionId, SetAcl, SetData, Tree, Zxid,
     acl::{self, Permissions},
+    command::NewNode,
     levels::{CONDITIONAL_LEVEL, OWN_DELETION_LEVEL},
     not_a_write,
     path::{self, name_of, parent_of},
@@ -49,33 +50,33 @@ impl Tree {
     }
 
     pub(crate) fn create(&mut self, create: &Create, work: &mut Work<'_>) -> Result<Reply, Refusal> {
-        self.create_in(self.nodes.find(parent_of(&create.path)), create, Numbering::Appended, work)
+        self.create_in(self.nodes.find(parent_of(&create.path)), create.node(), Numbering::Appended, work)
     }
 
     /// Creates a node whose `parent` has been looked up.
     pub(crate) fn create_in(
         &mut self,
         parent: Option<NodeId>,
-        create: &Create,
+        create: NewNode<'_>,
         numbering: Numbering,
         work: &mut Work<'_>,
     ) -> Result<Reply, Refusal> {
         let (kind, is_sequential) = kind_of(create, work.author.session)?;
-        if create.data.as_ref().is_some_and(|data| data.len() > self.limits.node_bytes_max) {
+        if create.data.is_some_and(|data| data.len() > self.limits.node_bytes_max) {
             return Err(Refusal::LimitExceeded);
         }
-        if is_malformed(&create.path) {
+        if is_malformed(create.path) {
             return Err(Refusal::BadArguments);
         }
-        let acl = acl::normalize(&create.acl, &work.author.identities, &self.limits, self.level())?;
+        let acl = acl::normalize(create.acl, &work.author.identities, &self.limits, self.level())?;
         let parent = parent.ok_or(Refusal::NoNode)?;
         self.check_access(parent, Permissions::CREATE, work)?;
         self.check_new_record(create, &work.author.identities)?;
 
         let sequence = is_sequential.then(|| self.next_sequence(parent, create, numbering)).transpose()?;
         let path = match &sequence {
-            Some(sequence) => numbering.path(&create.path, sequence.number),
-            None => create.path.clone(),
+            Some(sequence) => numbering.path(create.path, sequence.number),
+            None => create.path.to_owned(),
         };
         if path.len() > self.limits.path_bytes_max {
             return Err(Refusal::LimitExceeded);
@@ -93,7 +94,7 @@ impl Tree {
         if matches!(self.nodes.get(parent).life.kind(), Kind::Ephemeral(_)) {
             return Err(Refusal::NoChildrenForEphemerals);
         }
-        let passed = self.check_quota(&path, 1, create.data.as_ref().map_or(0, |data| data.len() as i64))?;
+        let passed = self.check_quota(&path, 1, create.data.map_or(0, |data| data.len() as i64))?;
 
         if relies_on_parent(create) {
             self.keep_parent(parent, parent_of(&path), work);
@@ -104,7 +105,7 @@ impl Tree {
         let id = self.nodes.insert(Node {
             parent,
             name: Name::new(name),
-            data: self.usage_at(&path).unwrap_or_else(|| Data::copy_of(create.data.as_deref())),
+            data: self.usage_at(&path).unwrap_or_else(|| Data::copy_of(create.data)),
             acl,
             life: Life::new(kind),
             czxid: work.zxid,
@@ -438,16 +439,14 @@ pub(crate) const CONFIG: &str = "/zookeeper/config";
 /// The nodes that every tree has, parents first.
 pub(crate) const RESERVED: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 
-fn kind_of(create: &Create, author: SessionId) -> Result<(Kind, bool), Refusal> {
+fn kind_of(create: NewNode<'_>, author: SessionId) -> Result<(Kind, bool), Refusal> {
     Ok(match create.mode {
         CreateMode::Persistent => (Kind::Persistent, false),
         CreateMode::PersistentSequential => (Kind::Persistent, true),
         CreateMode::Ephemeral => (Kind::Ephemeral(author), false),
         CreateMode::EphemeralSequential => (Kind::Ephemeral(author), true),
         // A stored command may not mark an explicit container, but an implicit parent never has data.
-        CreateMode::Parent if create.data.as_ref().is_none_or(bytes::Bytes::is_empty) => {
-            (Kind::Container(Retention::Implicit), false)
-        }
+        CreateMode::Parent if create.data.is_none_or(<[u8]>::is_empty) => (Kind::Container(Retention::Implicit), false),
         CreateMode::Container | CreateMode::Parent => (Kind::Container(Retention::Explicit), false),
         CreateMode::PersistentWithTtl { ttl_ms } => (ttl(ttl_ms)?, false),
         CreateMode::PersistentSequentialWithTtl { ttl_ms } => (ttl(ttl_ms)?, true),

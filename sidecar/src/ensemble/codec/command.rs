@@ -243,11 +243,11 @@ pub(crate) struct ProposalReader {
 impl ProposalReader {
     /// Verifies that every member can decode a proposal, and that its sender may propose it. A committed entry that
     /// cannot be decoded would stop every member, and do so again after each restart.
-    pub(crate) fn check(&mut self, proposal: &Bytes) -> Result<(), CommandError> {
+    pub(crate) fn check(&mut self, proposal: &Bytes) -> Result<Head, CommandError> {
         if proposal.len() > PROPOSAL_BYTES_MAX {
             return Err(CommandError::TooLarge { bytes: proposal.len() });
         }
-        let (Command { lane: position, op, .. }, _) = self.read(proposal.clone(), 0)?;
+        let (Command { lane: position, author, op, .. }, traceparent) = self.read(proposal.clone(), 0)?;
         let is_observer = position.member == MemberId::OBSERVER;
         match op {
             Op::RaiseLevel { .. } if is_observer => Err(CommandError::MembersOwn("raise the feature level")),
@@ -256,7 +256,7 @@ impl ProposalReader {
             Op::RegisterMember { .. } => Err(CommandError::LeadersOwn("register a data directory")),
             Op::PublishConfig { .. } => Err(CommandError::LeadersOwn("update /zookeeper/config")),
             Op::Reap(_) => Err(CommandError::LeadersOwn("clean up a container or TTL node")),
-            _ => Ok(()),
+            _ => Ok(Head { position, session: author.session, traceparent }),
         }
     }
 

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::pace::Pace;
 use crate::ensemble::{
-    codec::command::{CommandError, ProposalReader, decode_head},
+    codec::command::{CommandError, ProposalReader},
     error::Stopped,
     handle::Ensemble,
     identity::list,
@@ -148,8 +148,7 @@ impl<'a> Relay<'a> {
             };
             let checked = proposals.into_iter().map(|proposal| {
                 // Validate here, or the leader would close the stream that all observers and local clients share.
-                reader.check(&proposal).map_err(invalid)?;
-                let position = decode_head(&proposal).map_err(invalid)?.position;
+                let position = reader.check(&proposal).map_err(invalid)?.position;
                 if position.member == MemberId::OBSERVER {
                     Ok((position, proposal))
                 } else {

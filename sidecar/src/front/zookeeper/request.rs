@@ -151,7 +151,7 @@ fn convert(
     let kind = match request {
         Wire::Create(create) => RequestKind::Write(match self::create(create)? {
             // kazoo has seen the lock's path and would not create it again, so restore it if it has been deleted since.
-            first if is_kazoo_contender(&first) => {
+            first if is_kazoo_contender(&first.path, first.mode) => {
                 Op::Join(Join { first, second: String::new(), if_empty: false, is_single: false })
             }
             create => Op::Create(create),

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
-    Acl, Applied, Author, Command, Delete, Join, Limits, MemberId, MultiOp, Op, Reply, StreamPosition, TreeLoader,
-    levels::SINGLE_NODE_LEVEL, state::nodes::Nodes,
+    Acl, Applied, Author, Command, Create, Delete, Join, Limits, MemberId, MultiOp, Op, Reply, StreamPosition,
+    TreeLoader, levels::SINGLE_NODE_LEVEL, state::nodes::Nodes,
 };
 
 const RECIPES: [&str; 7] =

@@ -4,6 +4,7 @@
 //! It detects diverged replicas and corrupt snapshots. It is not cryptographic, and does not detect deliberate forgery.
 
 use prost::Message as _;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::node::Node;
@@ -163,7 +164,7 @@ pub(crate) fn acl_hash(list: &[Acl]) -> u64 {
 const OUTCOME_BYTES: usize = 128;
 
 pub(crate) fn outcome_hash(outcome: &Outcome) -> u64 {
-    let mut words = Words(Vec::with_capacity(OUTCOME_BYTES));
+    let mut words = Words::default();
     match outcome {
         Ok(reply) => {
             words.number(0);
@@ -204,7 +205,7 @@ fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
 
 /// A buffer for hashing a variable number of 64-bit words. A string contributes its hash as one word.
 #[derive(Default)]
-struct Words(Vec<u8>);
+struct Words(SmallVec<[u8; OUTCOME_BYTES]>);
 
 impl Words {
     fn number(&mut self, number: u64) {

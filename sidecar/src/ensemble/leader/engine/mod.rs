@@ -150,7 +150,9 @@ impl LeaderEngine {
     ) -> Result<(), FrameError> {
         let mut reader = ProposalReader::default();
         for proposal in frame.proposals {
-            let head = decode_head(&proposal)?;
+            // Skip the check for this member's stream: it encoded its own proposals, and checked its observers'.
+            let head =
+                if from.member == self.settings.member { decode_head(&proposal)? } else { reader.check(&proposal)? };
             let position = head.position;
             if (position.member, position.incarnation) != (from.member, from.incarnation)
                 && position.member != MemberId::OBSERVER
@@ -160,10 +162,6 @@ impl LeaderEngine {
                     incarnation: position.incarnation,
                     sender: from,
                 });
-            }
-            // Skip the check for this member's stream: it encoded its own proposals, and checked its observers'.
-            if from.member != self.settings.member {
-                reader.check(&proposal)?;
             }
             if let Some(sessions) = &mut self.sessions {
                 sessions.proposes(head.session, now);

@@ -33,7 +33,7 @@
 //! Never renumbering a proposal would not suffice: a revived stream still repeats a write under its original number,
 //! and clients would have to reconnect. A tree that never forgets would need a new feature level.
 
-use std::collections::VecDeque;
+use std::collections::{VecDeque, vec_deque::Drain};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -159,12 +159,12 @@ impl Open {
     }
 
     /// Removes and returns the proposals before `next`. The caller must drop them after releasing the lock.
-    fn split_below(&mut self, next: u64) -> VecDeque<Proposal> {
+    fn split_below(&mut self, next: u64) -> Drain<'_, Proposal> {
         let count = next.saturating_sub(self.first).min(self.proposals.len() as u64);
         self.first += count;
         self.unsent = self.unsent.max(self.first);
         // Drain only the prefix: this runs for every applied proposal, and tens of thousands may be pending.
-        self.proposals.drain(..usize::try_from(count).expect("at most the queue's length")).collect()
+        self.proposals.drain(..usize::try_from(count).expect("at most the queue's length"))
     }
 }
 
@@ -332,8 +332,8 @@ impl ProposalStream {
         if position.seq >= open.sent_below {
             self.foreign_proposal.notify_one();
         }
-        let passed = open.split_below(position.seq);
-        let taken = if open.first == position.seq { open.split_below(position.seq + 1).pop_front() } else { None };
+        let passed: Vec<_> = open.split_below(position.seq).collect();
+        let taken = if open.first == position.seq { open.split_below(position.seq + 1).next() } else { None };
         drop(open);
         // Proposals are applied in order, so earlier ones remain only if an installed snapshot included them.
         self.ended(ProposalEnd::Unknown, passed.len());
@@ -362,7 +362,7 @@ impl ProposalStream {
         let Some(next) = next else { return };
         // A tree that has forgotten the stream does not show how much of it was applied.
         let unknown_below = if next < open.first { open.next() } else { next };
-        let passed = open.split_below(unknown_below);
+        let passed: Vec<_> = open.split_below(unknown_below).collect();
         drop(open);
         self.ended(ProposalEnd::Unknown, passed.len());
     }
@@ -451,7 +451,7 @@ impl ProposalStream {
     pub(crate) fn close(&self) {
         let mut open = self.open.lock();
         open.closed = true;
-        let all = open.split_below(u64::MAX);
+        let all: Vec<_> = open.split_below(u64::MAX).collect();
         drop(open);
         drop(all);
     }
