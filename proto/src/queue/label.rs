@@ -127,15 +127,20 @@ fn is_auxiliary(name: &str, label: Label) -> bool {
     label == Label::KAZOO_LOCK && name.starts_with(PREFIX)
 }
 
-/// Whether a recipe has created the node, judging by its whole name.
+/// Whether a name is one that a lock, election or semaphore of any client could give its node.
 ///
 /// A [`Queue`](super::Queue) also waits for any other name in which Curator would find a label and a number, such as
 /// `time-clock-1790000001`. That is no evidence of a lock.
 pub fn is_of_recipe(name: &str) -> bool {
     let Some((label, key)) = Label::of(name).or(Label::LEASE.contender(name)) else { return false };
     let before_label = name[..name.len() - key.len()].strip_suffix(label.0);
-    let is_word = [Label::LOCK, Label::LATCH, Label::LEASE].contains(&label);
-    !is_word || name.starts_with(PREFIX) || before_label == Some("") || has_entry_id(name)
+    is_unmistakable(name) || before_label.is_some_and(|text| !text.ends_with(char::is_alphanumeric))
+}
+
+/// Whether a name has a contender's ID or label that users do not choose for their own nodes, unlike a word such as `lock-`.
+pub fn is_unmistakable(name: &str) -> bool {
+    let is_word = |(label, _)| [Label::LOCK, Label::LATCH].contains(&label);
+    name.starts_with(PREFIX) || has_entry_id(name) || Label::of(name).is_some_and(|found| !is_word(found))
 }
 
 /// Whether a name has one of Quorate's forms of an ID, so that its creator waits for contenders of every label.

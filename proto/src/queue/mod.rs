@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-pub use label::{Label, ONE_PERMIT, PREFIX, has_entry_id, has_prefix, is_of_recipe, prefix_of};
+pub use label::{Label, ONE_PERMIT, PREFIX, has_entry_id, has_prefix, is_of_recipe, is_unmistakable, prefix_of};
 pub use single::{Role, Single};
 
 use crate::v1::{Turn, TurnRequest, turn::State};

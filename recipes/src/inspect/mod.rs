@@ -32,7 +32,9 @@ use quorate::{
 };
 
 use crate::{
-    Error, FencingToken, Participant, Result, paths,
+    Error, FencingToken, Participant, Result,
+    discovery::SPRING_ROOT,
+    paths,
     queue::{Label, Permits, WaitQueue},
 };
 
@@ -112,11 +114,13 @@ impl Entry {
 }
 
 /// Returns the path to [`read`] for the lock or election that a node belongs to, or `None` if the node's name is not
-/// one that a recipe gives its contenders. This does no I/O.
+/// one that a recipe gives its contenders, or the node is an instance below `/services`. This does no I/O.
 pub fn lock_path(node: &str) -> Option<&str> {
     let parent = paths::parent(node);
     let name = paths::name(node);
-    if !queue::is_of_recipe(name) {
+    let is_instance =
+        node.strip_prefix(SPRING_ROOT).is_some_and(|rest| rest.starts_with('/')) && !queue::is_unmistakable(name);
+    if is_instance || !queue::is_of_recipe(name) {
         return None;
     }
     if paths::name(parent) == queue::LEASES && Label::LEASE.contender(name).is_some() {
@@ -147,7 +151,7 @@ pub async fn read(client: &Client, path: &str) -> Result<Option<Queue>> {
         return Ok(Some(semaphore));
     }
     let participants = queue.local_participants().await?;
-    if participants.is_empty() {
+    if participants.iter().all(|participant| lock_path(&participant.path).is_none()) {
         return read_semaphore(client, path).await;
     }
     Ok(Some(lock(path, participants)))

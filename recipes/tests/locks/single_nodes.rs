@@ -139,12 +139,14 @@ async fn cancelled_request_leaves_a_queue_with_and_without_an_index() {
 async fn instances_whose_ids_resemble_contenders_are_not_a_lock() {
     let ensemble = patient_ensemble(1).await;
     let client = client(&ensemble).await;
-    for path in
-        ["/services/time-clock/time-clock-1790000001", "/blocks/block-0000000001", "/locks/key/block-0000000000"]
+    for path in ["/services/time-clock/time-clock-1790000001", "/services/lock/lock-1790000001", "/a/block-0000000001"]
     {
         client.create(path).ephemeral().parents().await.unwrap();
         assert_eq!(inspect::lock_path(path), None);
+        assert_eq!(inspect::read(&client, path.rsplit_once('/').unwrap().0).await.unwrap(), None);
     }
+    client.create("/locks/key/block-0000000000").ephemeral().parents().await.unwrap();
+    client.create("/other/guid-lock-").ephemeral().sequential().parents().await.unwrap();
     let _waiter = Waiter::queued(&client, PATH).await;
 
     let nodes = client.admin().ephemerals(quorate::EphemeralFilter::default()).await.unwrap();
@@ -152,5 +154,5 @@ async fn instances_whose_ids_resemble_contenders_are_not_a_lock() {
 
     // In a lock's queue, such a node does block the waiter, as it would block Curator.
     let summary: Vec<_> = queues.iter().map(|queue| (&*queue.path, queue.entries.len())).collect();
-    assert_eq!(summary, [(PATH, 2)]);
+    assert_eq!(summary, [(PATH, 2), ("/other", 1)]);
 }

@@ -166,7 +166,7 @@ mod tests {
         let mut tree = Tree::new(Limits::DEFAULT);
         let instance = r#"{"id":"web-1","registrationTimeUTC":1,"serviceType":"DYNAMIC"}"#;
         let contender =
-            ("/build/_c_a-lock-", CreateMode::EphemeralSequential, r#"{"host":"web-7","pid":71,"x":"secret"}"#);
+            ("/build/a-lock-", CreateMode::EphemeralSequential, r#"{"host":"web-7","pid":71,"x":"secret"}"#);
         let nodes = [("/build", CreateMode::Persistent, ""), contender, ("/web-1", CreateMode::Ephemeral, instance)];
         let holder = session_with(&mut tree, &nodes);
         let waiter = session_with(&mut tree, &[contender]);
