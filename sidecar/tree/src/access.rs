@@ -323,7 +323,7 @@ pub(crate) fn to_create(create: NewNode<'_>) -> AccessRequest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Check, Delete, SetAcl, SetData};
+    use crate::{Check, Create, Delete, SetAcl, SetData};
 
     fn identity(scheme: &str, id: &str) -> Identity {
         Identity { scheme: scheme.into(), id: id.into() }
