@@ -153,7 +153,7 @@ async fn grant_in_order(count: usize) {
     let mut guard = mutex.lock().await.unwrap();
     let mut waiters: FuturesUnordered<_> = (0..count).map(|_| tokio::spawn(mutex.lock().into_future())).collect();
     let nodes = async || client.exists("/a").await.ok().flatten().map(|stat| stat.num_children as usize);
-    eventually("all are queued", async || nodes().await == Some(2 * (count + 1))).await;
+    eventually("all are queued", async || nodes().await == Some(count + 1)).await;
     let joined = client.exists("/a").await.unwrap().unwrap().pzxid;
 
     for nth in 0..count {
