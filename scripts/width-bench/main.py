@@ -152,7 +152,7 @@ def measure(case: Case, system: System, servers: Servers) -> Sample | None:
                                   stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         stack.enter_context(driver)
         stack.callback(driver.kill)
-        watchdog = threading.Timer(3_600 if case.row.interface == "build" else 60 + (IDLE_MS + 20 * DURATION_MS) / 1000, driver.kill)
+        watchdog = threading.Timer(3_600 if case.row.interface == "build" else 180 + (IDLE_MS + 20 * DURATION_MS) / 1000, driver.kill)
         watchdog.start()
         stack.callback(watchdog.cancel)
         assert driver.stdout
