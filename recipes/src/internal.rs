@@ -31,7 +31,10 @@ pub use crate::{
             registry::{delete_instance, initial_override, remove_override},
             set_override, unsaved_override, unsaved_override_changed, update_now,
         },
-        view::services::find_ignoring_case,
+        view::{
+            contents::{changed_instances, find_instance},
+            services::find_ignoring_case,
+        },
     },
     inspect::listing::{instance_name, is_election, queues},
     json_size::{VALUES_MAX, has_too_many_values},

@@ -23,6 +23,8 @@ use crate::{fault::Listener, machine, members::Members, poll::poll, verdict};
 const TTL: Duration = Duration::from_secs(2);
 /// The TTL of callers whose locks must survive restarts.
 const LONG_TTL: Duration = Duration::from_secs(10);
+/// Shorter than the wait for the lock, so that a grant can answer a later request than the one that asked for it.
+const BATCH_WAIT_MS: u64 = 500;
 
 /// The running callers. The default value has none.
 #[derive(Default)]
@@ -84,32 +86,62 @@ async fn contend(
 ) -> Result<()> {
     let call = async |route: &str, body: &Value| {
         let bearer = token_file.map(fs::read_to_string).transpose()?;
-        admin::call(sidecar, &format!("/api/v1/locks/{route}"), bearer.as_deref(), Some(body)).await
+        let sent = Instant::now();
+        let (status, body) =
+            admin::call(sidecar, &format!("/api/v1/locks/{route}"), bearer.as_deref(), Some(body)).await?;
+        anyhow::Ok((status, body, sent))
+    };
+    // Returns what the single route would, and when the request with that result was sent.
+    let call_in_batch = async |operation: &str, request: &Value| {
+        let channel = machine::random().u64(..).to_string();
+        let mut batch = json!({"channel": channel, "wait_ms": BATCH_WAIT_MS});
+        batch[operation] = json!([if operation == "acquire" { request } else { &request["id"] }]);
+        let mut generation = None;
+        loop {
+            let (status, results, sent) = call("batch", &batch).await?;
+            if let Some((status, body)) =
+                if status == 200 { first_result(&results) } else { Some((status, results.clone())) }
+            {
+                return Ok((status, body, sent));
+            }
+            ensure!(
+                *generation.get_or_insert(results["generation"].clone()) == results["generation"],
+                "the channel was dropped"
+            );
+            batch = json!({"channel": channel, "wait_ms": BATCH_WAIT_MS});
+        }
     };
     let ttl = if promises.forbids_losses { LONG_TTL } else { TTL };
     for id in (0_u64..).map(|attempt| format!("{attempt:032x}")) {
         let mut request =
             ("acquire", json!({"id": id, "path": "/http/lock", "ttl_ms": ttl.as_millis(), "wait_ms": 4000}));
+        let is_batched = machine::random().bool();
+        let call = async |operation: &str, request: &Value| {
+            if is_batched { call_in_batch(operation, request).await } else { call(operation, request).await }
+        };
         let mut token = None;
         let mut renewals = if token_file.is_some() { machine::random().u8(4..20) } else { 20 };
         // An evicted holder continues until it notices the loss.
         while renewals > 0 || token.is_some_and(|token| promises.holds.may_be_evicted(token)) {
-            let sent = Instant::now();
             match call(request.0, &request.1).await {
-                Ok((200, lease)) => {
+                Ok((200, lease, sent)) => {
                     token = Some(promises.record(sent, &lease)?);
                     request = ("renew", json!({"id": id, "wait_ms": rest.as_millis()}));
                     renewals = renewals.saturating_sub(1);
+                    // A batch does not delay a renewal.
+                    if is_batched {
+                        sleep(rest.min(ttl / 10)).await;
+                    }
                 }
-                Ok((410, body)) if promises.forbids_losses => anyhow::bail!("a restart lost an HTTP lock: {body}"),
+                Ok((410, body, _)) if promises.forbids_losses => anyhow::bail!("a restart lost an HTTP lock: {body}"),
                 // The promise stands, because the caller could have missed this response.
-                Ok((410, _)) => {
+                Ok((410, ..)) => {
                     token = None;
                     renewals = 0;
                 }
-                Ok((401 | 403, _)) if token_file.is_some() => sleep(rest).await,
-                Ok((409 | 503 | 504, _)) | Err(_) => sleep(rest).await,
-                Ok((status, body)) => anyhow::bail!("{} failed with {status}: {body}", request.0),
+                Ok((401 | 403, ..)) if token_file.is_some() => sleep(rest).await,
+                Ok((409 | 503 | 504, ..)) | Err(_) => sleep(rest).await,
+                Ok((status, body, _)) => anyhow::bail!("{} failed with {status}: {body}", request.0),
             }
         }
         if let Some(token) = token {
@@ -118,6 +150,24 @@ async fn contend(
         }
     }
     Ok(())
+}
+
+/// Returns the status and the body of the first result of a batch.
+fn first_result(results: &Value) -> Option<(u16, Value)> {
+    if let Some(result) = ["acquired", "renewed", "released"].iter().find_map(|list| results[list].get(0)) {
+        return Some((200, result.clone()));
+    }
+    let error = &results["failed"].get(0)?["error"];
+    let status = match error["code"].as_str() {
+        Some("unauthenticated") => 401,
+        Some("forbidden") => 403,
+        Some("lock_busy" | "id_in_use") => 409,
+        Some("lock_lost") => 410,
+        Some("unavailable") => 503,
+        Some("outcome_unknown") => 504,
+        _ => 500,
+    };
+    Some((status, error.clone()))
 }
 
 impl Promises {

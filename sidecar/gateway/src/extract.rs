@@ -1,6 +1,6 @@
 //! Extracts the caller, the query and the body of a request. Invalid input is rejected with the name of its field.
 
-use std::{error::Error as _, time::Duration};
+use std::{collections::BTreeSet, error::Error as _, time::Duration};
 
 use axum::{
     extract::{FromRequest, FromRequestParts, Request},
@@ -17,6 +17,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::{
+    changes::ChangeLog,
     error::{ApiError, reword_type},
     strict::{Strict, normalize_numbers},
 };
@@ -177,6 +178,11 @@ impl Page {
 
     pub(crate) fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// Returns the keys that have changed since a cursor, if this is the first page and all of them fit on it.
+    pub(crate) fn changes<'a>(&self, log: &'a ChangeLog, since: Option<&str>) -> Option<BTreeSet<&'a str>> {
+        log.since(since?).filter(|keys| self.after.is_none() && keys.len() <= self.limit)
     }
 
     /// Returns this page of `items`, which are sorted by `key`, and the `after` of the next page if there is one.

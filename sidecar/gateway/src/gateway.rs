@@ -165,7 +165,10 @@ impl Gateway {
 
     /// Responds to a blocking read with the JSON object that `body` returns, and with `index` and `stale_ms`. The
     /// response is serialized once per snapshot and `variant`.
-    pub fn respond<T, B: Serialize>(
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn respond<T, B: Serialize>(
         &self,
         snapshot: &Snapshot<T>,
         variant: impl Hash,
@@ -179,7 +182,7 @@ impl Gateway {
             body: B,
         }
         let indexed = || Indexed { stale_ms: 0, index: snapshot.index, body: body() };
-        let json = match snapshot.render(self.buffers(), variant, indexed) {
+        let json = match snapshot.render(self.buffers(), variant, indexed).await {
             Ok(json) => json,
             Err(error) => return error.into_response(),
         };

@@ -1,16 +1,20 @@
 //! The views of services and settings.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use quorate::Client;
 use quorate_recipes::{
     config::{Config, ConfigBuilder, ConfigSnapshot},
-    discovery::{Discovery, Freshness, Instance, ServiceList, ServiceSummary, ServiceView},
-    internal::{SnapshotSource, snapshot_with_source},
+    discovery::{Discovery, Freshness, Instance, ServiceList, ServiceSnapshot, ServiceSummary, ServiceView},
+    internal::{SnapshotSource, changed_instances, snapshot_with_source},
 };
 use quorate_reports::{Area, omission};
 
-use crate::{error::ApiError, inputs::Inputs, views::Source};
+use crate::{error::ApiError, inputs::Inputs, pool::Purpose, views::Source};
 
 /// Estimates of the memory that the recipes use.
 const INSTANCE_BYTES: usize = 1_024;
@@ -21,23 +25,39 @@ const KEY_COPIES: usize = 10;
 
 /// The view of one service's instances. Its key is the name of the service.
 #[derive(Debug)]
-pub struct Instances(ServiceView);
+pub struct Instances(ServiceInstances);
 
-/// The instances of a service, sorted by id.
-#[derive(Debug)]
+/// The instances of a service. Nothing that a change does to them takes time in proportion to their number.
+#[derive(Clone, Debug)]
 pub struct ServiceInstances {
-    /// All instances.
-    pub all: Vec<Arc<Instance>>,
-    /// The instances that are up and have a valid address.
-    pub up: Vec<Arc<Instance>>,
+    /// Those that are up and have a valid address are its usable ones.
+    pub listed: ServiceSnapshot,
+    bytes: usize,
     /// The live view, which knows whether it retains instances that are no longer listed.
     view: ServiceView,
 }
 
+impl ServiceInstances {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.listed.total_count() == 0
+    }
+
+    /// Returns the instances that are up or else all of them, sorted by id.
+    pub(crate) fn iter(&self, only_up: bool) -> impl Iterator<Item = &Arc<Instance>> {
+        let up = only_up.then(|| self.listed.instances());
+        let all = (!only_up).then(|| self.listed.all());
+        up.into_iter().flatten().chain(all.into_iter().flatten())
+    }
+}
+
 impl PartialEq for ServiceInstances {
     fn eq(&self, other: &Self) -> bool {
-        self.all == other.all && self.up == other.up
+        changed_instances(&self.listed, &other.listed).all(|(old, new)| old == new)
     }
+}
+
+fn instance_bytes(instance: &Instance) -> usize {
+    INSTANCE_BYTES + instance.metadata_entries().map(|(key, value)| key.len() + value.len()).sum::<usize>()
 }
 
 impl Source for Instances {
@@ -52,22 +72,31 @@ impl Source for Instances {
     }
 
     async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
-        Ok(Self(Discovery::spring(client).service(key).watch().await?))
+        let view = Discovery::spring(client).service(key).watch().await?;
+        let listed = view.snapshot();
+        let bytes = listed.all().map(|instance| instance_bytes(instance)).sum();
+        Ok(Self(ServiceInstances { listed, bytes, view }))
     }
 
-    fn read(&self) -> (u64, ServiceInstances) {
-        let snapshot = self.0.snapshot();
-        let all = snapshot.all().cloned().collect();
-        let up = snapshot.instances().cloned().collect();
-        (snapshot.revision(), ServiceInstances { all, up, view: self.0.clone() })
+    fn read(&mut self) -> (u64, ServiceInstances) {
+        let ServiceInstances { listed, bytes, view } = &mut self.0;
+        let previous = std::mem::replace(listed, view.snapshot());
+        for (old, new) in changed_instances(&previous, listed) {
+            *bytes = *bytes + new.map_or(0, instance_bytes) - old.map_or(0, instance_bytes);
+        }
+        (listed.revision(), self.0.clone())
+    }
+
+    fn changed_keys<'a>(old: &'a ServiceInstances, new: &'a ServiceInstances) -> Option<Vec<&'a str>> {
+        changed_instances(&old.listed, &new.listed).map(|(old, new)| old.or(new).map(Instance::id)).collect()
     }
 
     async fn changed(&mut self, revision: u64, _: &Inputs) -> Result<(), ApiError> {
-        Ok(self.0.changed_since(revision).await.map(drop)?)
+        Ok(self.0.view.changed_since(revision).await.map(drop)?)
     }
 
     async fn refresh(&mut self) -> Result<(), ApiError> {
-        Ok(self.0.refresh().await?)
+        Ok(self.0.view.refresh().await?)
     }
 
     fn freshness(value: &ServiceInstances) -> Freshness {
@@ -75,8 +104,7 @@ impl Source for Instances {
     }
 
     fn bytes(value: &ServiceInstances) -> usize {
-        let metadata = value.all.iter().flat_map(|instance| instance.metadata_entries());
-        value.all.len() * INSTANCE_BYTES + metadata.map(|(key, value)| key.len() + value.len()).sum::<usize>()
+        value.bytes
     }
 }
 
@@ -120,7 +148,7 @@ impl Source for Services {
         Ok(Self(Discovery::spring(client).watch_readable_services().await?))
     }
 
-    fn read(&self) -> (u64, Catalog) {
+    fn read(&mut self) -> (u64, Catalog) {
         let (revision, services) = self.0.services();
         (revision, Catalog { services, list: self.0.clone() })
     }
@@ -214,9 +242,22 @@ impl Source for Configuration {
         Ok(Self { config: Self::viewer(client, key).keep_unresolved(false).await?, client: client.clone() })
     }
 
-    fn read(&self) -> (u64, ConfigValue) {
+    fn read(&mut self) -> (u64, ConfigValue) {
         let (config, source) = snapshot_with_source(&self.config);
         (config.revision(), ConfigValue { config, source, is_partial: false })
+    }
+
+    fn changed_keys<'a>(old: &'a ConfigValue, new: &'a ConfigValue) -> Option<Vec<&'a str>> {
+        // A hidden node changes how other keys are listed.
+        if old.is_partial || new.is_partial {
+            return None;
+        }
+        let mut removed: HashMap<_, _> = old.config.settings().map(|setting| (setting.key, setting)).collect();
+        // The reason why a setting has no value can change too.
+        let changed = new.config.settings().filter(|one| removed.remove(one.key) != Some(*one) || one.value.is_none());
+        let mut keys: Vec<_> = changed.map(|setting| setting.key).collect();
+        keys.extend(removed.into_keys());
+        Some(keys)
     }
 
     async fn complete(&mut self, value: &mut ConfigValue) {
@@ -230,11 +271,52 @@ impl Source for Configuration {
     }
 
     fn bytes(value: &ConfigValue) -> usize {
-        let length = |text: Option<&str>| text.map_or(0, str::len);
-        value
-            .config
-            .settings()
-            .map(|setting| SETTING_BYTES + KEY_COPIES * setting.key.len() + length(setting.raw) + length(setting.value))
-            .sum()
+        settings_bytes(&value.config)
+    }
+}
+
+fn settings_bytes(config: &ConfigSnapshot) -> usize {
+    let length = |text: Option<&str>| text.map_or(0, str::len);
+    config.settings().map(|one| SETTING_BYTES + KEY_COPIES * one.key.len() + length(one.raw) + length(one.value)).sum()
+}
+
+/// The view from which edits start, so that each does not load all settings. See [`Configuration::key`].
+#[derive(Clone, Debug)]
+pub(crate) struct Editable(pub(crate) Config);
+
+/// Its value is a live handle, so it has a single snapshot.
+impl PartialEq for Editable {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Source for Editable {
+    type Value = Self;
+
+    const PURPOSE: Option<Purpose> = Some(Purpose::Requests);
+
+    fn roots(key: &str) -> Vec<String> {
+        Configuration::roots(key)
+    }
+
+    fn describe(key: &str) -> String {
+        Configuration::describe(key)
+    }
+
+    async fn open(client: &Client, key: &str) -> Result<Self, ApiError> {
+        Configuration::stored(client, key).await.map(Self)
+    }
+
+    fn read(&mut self) -> (u64, Self) {
+        (self.0.revision(), self.clone())
+    }
+
+    async fn changed(&mut self, revision: u64, _: &Inputs) -> Result<(), ApiError> {
+        Ok(self.0.changed_since(revision).await.map(drop)?)
+    }
+
+    fn bytes(value: &Self) -> usize {
+        settings_bytes(&value.0.snapshot())
     }
 }

@@ -104,6 +104,10 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
         .merge(openapi::routes())
         .merge(console::routes(&gateway))
         .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
+        .merge(
+            api::cached_routes(&gateway)
+                .route_layer(from_fn_with_state(gateway.host().clone(), background::handle_unless_cached)),
+        )
         // Only routes that renew leases belong below, because they must not wait for a report.
         .merge(holds::routes(holds))
         .merge(consul::routes(&gateway, &registrar))

@@ -31,11 +31,13 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
+    background,
     buffers::{Buffers, Charge},
+    changes::ChangeLog,
     error::ApiError,
     inputs::{Inputs, check_view_size},
     limits::Limits,
-    pool::{IDLE_MAX, Pool, Pooled, REQUEST_TIMEOUT},
+    pool::{IDLE_MAX, Pool, Pooled, Purpose, REQUEST_TIMEOUT},
     waiters::{Wait, Waiters},
 };
 
@@ -62,6 +64,9 @@ pub trait Source: Sized + Send + 'static {
     /// Whether the view loads the sessions or ephemeral nodes of the whole tree.
     const READS_EPHEMERALS: bool = false;
 
+    /// The purpose of the view's client, if that must be able to write.
+    const PURPOSE: Option<Purpose> = None;
+
     /// Returns the paths of the subtrees that the view loads.
     fn roots(key: &str) -> Vec<String>;
 
@@ -73,7 +78,12 @@ pub trait Source: Sized + Send + 'static {
     fn open(client: &Client, key: &str) -> impl Future<Output = Result<Self, ApiError>> + Send;
 
     /// Returns the zxid-based revision, or 0 if there is none, and the current value.
-    fn read(&self) -> (u64, Self::Value);
+    fn read(&mut self) -> (u64, Self::Value);
+
+    /// Returns the keys of the items that differ between two values, or `None` if readers need the whole list.
+    fn changed_keys<'a>(_old: &'a Self::Value, _new: &'a Self::Value) -> Option<Vec<&'a str>> {
+        None
+    }
 
     /// Adds what takes further requests to a value. Its memory is charged first, because requests can be slow.
     fn complete(&mut self, _value: &mut Self::Value) -> impl Future<Output = ()> + Send {
@@ -153,6 +163,7 @@ pub struct Snapshot<T> {
     pub sequence: u64,
     /// The data.
     pub value: T,
+    pub(crate) changes: ChangeLog,
     /// See [`Source::freshness`].
     pub(crate) freshness: fn(&T) -> Freshness,
     hasher: RandomState,
@@ -170,16 +181,21 @@ struct Rendered {
 
 impl<T> Snapshot<T> {
     /// Returns `body` as JSON. All readers of this snapshot that pass the same `variant` share it, if there is space.
-    pub(crate) fn render<B: Serialize>(
+    pub(crate) async fn render<B: Serialize>(
         &self,
         buffers: &Buffers,
         variant: impl Hash,
         body: impl FnOnce() -> B,
     ) -> Result<Bytes, ApiError> {
         let variant = self.hasher.hash_one(variant);
+        let find = |all: &mut Vec<Rendered>| Some(all.iter_mut().find(|one| one.variant == variant)?.share(buffers));
+        if let Some(known) = self.rendered.try_lock().and_then(|mut rendered| find(&mut rendered)) {
+            return known;
+        }
+        background::enter().await;
         let mut rendered = self.rendered.lock();
-        if let Some(known) = rendered.iter_mut().find(|known| known.variant == variant) {
-            return known.share(buffers);
+        if let Some(known) = find(&mut rendered) {
+            return known;
         }
         let cache = (rendered.len() < VARIANTS_MAX).then_some(rendered);
         let mut new = Rendered { variant, json: buffers.serialize(&body()), charge: Weak::new() };
@@ -303,11 +319,17 @@ impl Views {
         key: &str,
         mut blocking: Blocking,
     ) -> Result<Arc<Snapshot<S::Value>>, ApiError> {
+        let cached =
+            self.key::<S>(principal, key).and_then(|key| current(&*self.get(&mut *self.slots.try_lock()?, &key)?));
+        if let Some(snapshot) = cached.filter(|snapshot| !blocking.waits_at(snapshot)) {
+            return Ok(snapshot);
+        }
+        background::enter().await;
         let deadline = Instant::now() + blocking.wait;
         let mut openings = 0;
         while openings < OPENINGS_MAX {
             let reader =
-                self.pool.reader(principal).map_err(|error| error.during(format!("read {}", S::describe(key))))?;
+                self.client::<S>(principal).map_err(|error| error.during(format!("read {}", S::describe(key))))?;
             let view = self.get_or_open::<S>(&reader, key)?;
             if let Some(snapshot) = current(&view).filter(|snapshot| !blocking.waits_at(snapshot)) {
                 return Ok(snapshot);
@@ -350,7 +372,8 @@ impl Views {
 
     /// Waits until reads of a view include every change in the local replica. Cancel safe.
     pub(crate) async fn refresh<S: Source>(&self, principal: &Principal, key: &str) -> Result<(), ApiError> {
-        let key = Key::new::<S>(&self.pool.reader(principal)?, key);
+        background::enter().await;
+        let key = Key::new::<S>(&self.client::<S>(principal)?, key);
         let refreshes = self.slots.lock().get(&key).map(|slot| slot.refreshes.clone());
         // The next read opens a view that is missing or has stopped.
         if let Some(refreshes) = refreshes {
@@ -368,9 +391,17 @@ impl Views {
 
     /// Returns the current snapshot of a view if that is open.
     pub fn peek<S: Source>(&self, principal: &Principal, key: &str) -> Option<Arc<Snapshot<S::Value>>> {
-        let key = Key::new::<S>(&self.pool.reader(principal).ok()?, key);
+        let key = self.key::<S>(principal, key)?;
         let view = self.get(&mut self.slots.lock(), &key)?;
         current(&view)
+    }
+
+    fn client<S: Source>(&self, principal: &Principal) -> Result<Pooled, ApiError> {
+        S::PURPOSE.map_or_else(|| self.pool.reader(principal), |purpose| self.pool.writer(principal, purpose))
+    }
+
+    fn key<S: Source>(&self, principal: &Principal, name: &str) -> Option<Key> {
+        Some(Key::new::<S>(&self.client::<S>(principal).ok()?, name))
     }
 
     fn get<T: Send + Sync + 'static>(
@@ -525,6 +556,8 @@ async fn follow<S: Source>(
         source.complete(&mut value).await;
         if last.as_ref().is_none_or(|last| last.value != value) {
             account.resize(|_| bytes)?;
+            let changes =
+                last.as_ref().and_then(|last| Some(last.changes.followed_by(&S::changed_keys(&last.value, &value)?)));
             let index = revision.max(last.map_or(permissions.max(1), |last| last.index + 1));
             let mut sequence = output.sequence.lock();
             *sequence = revision.max(opened_at).saturating_mul(SEQUENCES_PER_ZXID).max(*sequence + 1);
@@ -532,6 +565,7 @@ async fn follow<S: Source>(
                 index,
                 sequence: *sequence,
                 value,
+                changes: changes.unwrap_or_else(ChangeLog::new),
                 freshness: S::freshness,
                 hasher: RandomState::new(),
                 rendered: Mutex::default(),

@@ -1,11 +1,13 @@
 //! Limits the requests that wait, so that connections remain for renewals, releases and TTL heartbeats.
 
-use std::{collections::HashMap, net::IpAddr, sync::Arc};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
 use crate::{ApiError, Host, Principal};
 
+/// The wait of a renewal while too many requests are waiting. Without any, a renewal loop would spin.
+pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(50);
 /// A connection takes about as much memory as waiting for this many views.
 const VIEWS_PER_CONNECTION: usize = 16;
 

@@ -59,6 +59,21 @@ impl ServiceSnapshot {
     }
 }
 
+/// Returns the old and the new version of each instance that may differ, in a time that hardly depends on the others.
+pub fn changed_instances<'a>(
+    old: &'a ServiceSnapshot,
+    new: &'a ServiceSnapshot,
+) -> impl Iterator<Item = (Option<&'a Instance>, Option<&'a Instance>)> {
+    let instance = |endpoint: &'a Arc<Endpoint>| &*endpoint.instance;
+    new.all.differences(&old.all).into_iter().map(move |(old, new)| (old.map(instance), new.map(instance)))
+}
+
+/// Returns the instance with this id.
+pub fn find_instance<'a>(snapshot: &'a ServiceSnapshot, id: &str, only_usable: bool) -> Option<&'a Instance> {
+    let list = if only_usable { &snapshot.usable } else { &snapshot.all };
+    list.get(id).map(|endpoint| &*endpoint.instance)
+}
+
 impl fmt::Debug for ServiceSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let instances: Vec<_> = self.usable.iter().map(|endpoint| endpoint.node()).collect();

@@ -4,7 +4,7 @@
 //! reader time in proportion to the change.
 
 mod carryover;
-mod contents;
+pub(crate) mod contents;
 mod protection;
 mod refresh;
 pub(crate) mod services;

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeSet, ops::Not};
 
-use axum::{extract::State, response::Response};
+use axum::{extract::State, http::StatusCode, response::Response};
 use quorate_recipes::{
     config::{ConfigError, mask},
     internal::{is_hidden, value_error},
@@ -17,8 +17,8 @@ use crate::{
     inputs::Inputs,
     limits::EDIT_BYTES_MAX,
     pool::Purpose,
-    sources::{ConfigValue, Configuration},
-    views::Blocking,
+    sources::{ConfigValue, Configuration, Editable},
+    views::{Blocking, in_time},
 };
 
 /// Each profile adds two watches to a view.
@@ -32,7 +32,8 @@ parameters!(ReadQuery {
     profile: Option<String>,
     reveal: Option<bool>,
     after: Option<String>,
-    limit: Option<usize>
+    limit: Option<usize>,
+    since: Option<String>
 });
 
 #[derive(Serialize)]
@@ -42,6 +43,11 @@ struct SettingPage<'a> {
     revision: u64,
     settings: Vec<SettingJson<'a>>,
     next: Option<String>,
+    /// Pass it as `since` to receive only what changes afterwards.
+    cursor: String,
+    /// Present if the response has only the changes: the keys that are no longer listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed: Option<Vec<&'a str>>,
     /// Whether ACLs hide settings from the caller.
     partial: bool,
     /// Changes when the ensemble is restored or bootstrapped again. A context that is then empty may have been lost.
@@ -89,38 +95,46 @@ pub(super) async fn read(
     let page = Page::new(query.after, query.limit)?;
     let snapshot = gateway.views().read::<Configuration>(&principal, &key, blocking).await?;
     let reveal = query.reveal.unwrap_or(true);
-    Ok(gateway.respond(&snapshot, ("config", &page, reveal), || {
-        let ConfigValue { config, source, is_partial } = &snapshot.value;
-        // The recipe's order ignores case and punctuation.
-        let mut settings: Vec<_> = config.settings().collect();
-        settings.sort_by_key(|setting| setting.key);
-        let (settings, next) = page.of(settings, |setting| setting.key);
-        let settings = settings.into_iter();
-        let settings = settings.map(|one| {
-            let (value, raw) = if reveal {
-                (one.value.map(Cow::from), one.raw.map(Cow::from))
-            } else {
-                (config.masked(one.key), one.raw.map(|raw| mask(one.key, raw)))
-            };
-            let masked = [&value, &raw].iter().any(|text| matches!(text, Some(Cow::Owned(_))));
-            let error = match one.value {
-                Some(_) => None,
-                // The reason can quote a part of the value.
-                None if masked => Some("its placeholders cannot be resolved".to_owned()),
-                None => value_error(config, one.key),
-            };
-            let hidden = is_hidden(config, one.key);
-            SettingJson { key: one.key, masked, hidden, value, raw, from: one.origin.to_string(), error }
-        });
-        SettingPage {
-            revision: config.revision(),
-            settings: settings.collect(),
-            next,
-            partial: *is_partial,
-            ensemble_id: format!("{:#018x}", source.ensemble_id.unwrap_or(0)),
-            contexts: source.contexts.iter().map(|(path, empty)| ContextState { path, empty: *empty }).collect(),
-        }
-    }))
+    // What is masked in a value depends on other settings.
+    let changed = page.changes(&snapshot.changes, query.since.as_deref().filter(|_| reveal));
+    Ok(gateway
+        .respond(&snapshot, ("config", &page, reveal, &changed), || {
+            let ConfigValue { config, source, is_partial } = &snapshot.value;
+            let mut removed = changed.clone();
+            let settings = config.settings().filter(|one| removed.as_mut().is_none_or(|keys| keys.remove(one.key)));
+            let mut settings: Vec<_> = settings.collect();
+            // The recipe's order ignores case and punctuation.
+            settings.sort_by_key(|setting| setting.key);
+            let (settings, next) = page.of(settings, |setting| setting.key);
+            let settings = settings.into_iter();
+            let settings = settings.map(|one| {
+                let (value, raw) = if reveal {
+                    (one.value.map(Cow::from), one.raw.map(Cow::from))
+                } else {
+                    (config.masked(one.key), one.raw.map(|raw| mask(one.key, raw)))
+                };
+                let masked = [&value, &raw].iter().any(|text| matches!(text, Some(Cow::Owned(_))));
+                let error = match one.value {
+                    Some(_) => None,
+                    // The reason can quote a part of the value.
+                    None if masked => Some("its placeholders cannot be resolved".to_owned()),
+                    None => value_error(config, one.key),
+                };
+                let hidden = is_hidden(config, one.key);
+                SettingJson { key: one.key, masked, hidden, value, raw, from: one.origin.to_string(), error }
+            });
+            SettingPage {
+                revision: config.revision(),
+                settings: settings.collect(),
+                next,
+                cursor: snapshot.changes.cursor(),
+                removed: removed.map(Vec::from_iter),
+                partial: *is_partial,
+                ensemble_id: format!("{:#018x}", source.ensemble_id.unwrap_or(0)),
+                contexts: source.contexts.iter().map(|(path, empty)| ContextState { path, empty: *empty }).collect(),
+            }
+        })
+        .await)
 }
 
 /// Checks the parameters `at` and `profile`, and returns the key of their view.
@@ -185,11 +199,16 @@ pub(super) async fn edit(
     let failed = |error: ApiError| error.during(format!("edit the settings of {:?}", request.application));
     let writer = gateway.pool().writer(&principal, Purpose::Requests).map_err(failed)?;
     writer.connected().await.map_err(failed)?;
-    // Each edit loads its own copy of the settings.
+    // Each edit indexes all settings.
     let key = Configuration::key(&request.application, request.profile.as_slice());
     let inputs = Inputs::of::<Configuration>(gateway.host(), &writer, &key).await.map_err(failed)?;
     let _charge = inputs.check().and_then(|bytes| gateway.buffers().charge(bytes)).map_err(failed)?;
-    let config = Configuration::stored(&writer, &key).await?;
+    let config = match gateway.views().read::<Editable>(&principal, &key, Blocking::NONE).await {
+        // An operator must be able to change settings while readers use all memory for views.
+        Err(error) if error.status() == StatusCode::TOO_MANY_REQUESTS => Configuration::stored(&writer, &key).await?,
+        view => view?.value.0.clone(),
+    };
+    in_time::<Editable, _>(&key, async { Ok(config.refresh().await?) }).await?;
     let mut edit = config.edit();
     if let Some(profile) = &request.profile {
         edit = edit.profile(profile);

@@ -40,14 +40,21 @@ use parameters;
 pub(crate) fn routes(gateway: &Gateway) -> Router {
     Router::new()
         .route("/api/v1/services", get(services::list))
-        .route("/api/v1/instances", get(services::instances))
-        .route("/api/v1/config", get(config::read).post(config::edit))
+        .route("/api/v1/config", post(config::edit))
         .route("/api/v1/config/history", get(config_history::history))
         .route("/api/v1/config/rollback", post(config_history::rollback))
         .route("/api/v1/status", get(status::status))
         .route("/api/v1/sessions", get(status::sessions))
         .with_state(gateway.clone())
         .merge(reports::routes(gateway))
+}
+
+/// The routes that applications poll.
+pub(crate) fn cached_routes(gateway: &Gateway) -> Router {
+    Router::new()
+        .route("/api/v1/instances", get(services::instances))
+        .route("/api/v1/config", get(config::read))
+        .with_state(gateway.clone())
 }
 
 pub(crate) async fn unknown_path(uri: Uri) -> ApiError {

@@ -1,6 +1,7 @@
 //! `GET services` and `GET instances`.
 
 use axum::{extract::State, response::Response};
+use quorate_recipes::{Instance, internal::find_instance};
 use quorate_reports::services::InstanceJson;
 use serde::{Deserialize, Serialize};
 
@@ -41,12 +42,14 @@ pub(super) async fn list(
     let page = Page::new(query.after, query.limit)?;
     let snapshot = gateway.views().read::<Services>(&principal, "", blocking).await?;
     gateway.check_instances(snapshot.value.has_instances())?;
-    Ok(gateway.respond(&snapshot, ("services", &page), || {
-        let services = snapshot.value.services.iter();
-        let services = services.map(|one| ServiceJson { name: &one.name, up: one.up, instances: one.instances });
-        let (services, next) = page.of(services, |service| service.name);
-        ServicePage { services, next }
-    }))
+    Ok(gateway
+        .respond(&snapshot, ("services", &page), || {
+            let services = snapshot.value.services.iter();
+            let services = services.map(|one| ServiceJson { name: &one.name, up: one.up, instances: one.instances });
+            let (services, next) = page.of(services, |service| service.name);
+            ServicePage { services, next }
+        })
+        .await)
 }
 
 parameters!(InstancesQuery {
@@ -59,7 +62,8 @@ parameters!(InstancesQuery {
     /// Include instances that are not up.
     all: Option<bool>,
     after: Option<String>,
-    limit: Option<usize>
+    limit: Option<usize>,
+    since: Option<String>
 });
 
 #[derive(Serialize)]
@@ -67,6 +71,11 @@ parameters!(InstancesQuery {
 struct InstancePage<'a> {
     instances: Vec<InstanceJson<'a>>,
     next: Option<String>,
+    /// Pass it as `since` to receive only what changes afterwards.
+    cursor: String,
+    /// Present if the response has only the changes: the ids that are no longer listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed: Option<Vec<&'a str>>,
 }
 
 pub(super) async fn instances(
@@ -75,21 +84,32 @@ pub(super) async fn instances(
     Query(query): Query<InstancesQuery>,
 ) -> Result<Response, ApiError> {
     let blocking = query.blocking();
-    let InstancesQuery { at, tag, zone, all, after, limit, .. } = query;
+    let InstancesQuery { at, tag, zone, all, after, limit, since, .. } = query;
     let all = all.unwrap_or(false);
     check_name("at", &at)?;
     let page = Page::new(after, limit)?;
     let snapshot = gateway.views().read::<Instances>(&principal, &at, blocking).await?;
-    gateway.check_instances(!snapshot.value.all.is_empty())?;
-    Ok(gateway.respond(&snapshot, ("instances", &tag, &zone, all, &page), || {
-        let listed = if all { &snapshot.value.all } else { &snapshot.value.up };
-        let matching = listed.iter().filter(|instance| {
-            tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
-                && (zone.is_none() || instance.zone() == zone.as_deref())
-        });
-        let (instances, next) = page.of(matching, |instance| instance.id());
-        InstancePage { instances: instances.into_iter().map(|instance| InstanceJson::new(instance)).collect(), next }
-    }))
+    gateway.check_instances(!snapshot.value.is_empty())?;
+    let changed = page.changes(&snapshot.changes, since.as_deref());
+    Ok(gateway
+        .respond(&snapshot, ("instances", &tag, &zone, all, &page, &changed), || {
+            let matches = |instance: &&Instance| {
+                tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
+                    && (zone.is_none() || instance.zone() == zone.as_deref())
+            };
+            let find = |id: &str| find_instance(&snapshot.value.listed, id, !all).filter(matches);
+            let (instances, next) = match &changed {
+                Some(ids) => (ids.iter().filter_map(|id| find(id)).collect(), None),
+                None => page.of(snapshot.value.iter(!all).map(|instance| &**instance).filter(matches), |one| one.id()),
+            };
+            InstancePage {
+                instances: instances.into_iter().map(InstanceJson::new).collect(),
+                next,
+                cursor: snapshot.changes.cursor(),
+                removed: changed.as_ref().map(|ids| ids.iter().copied().filter(|id| find(id).is_none()).collect()),
+            }
+        })
+        .await)
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub(super) async fn services(State(consul): State<Consul>, Caller(caller): Calle
         if services.contains_key(&key) {
             key = format!("{}/{}", instance.name(), instance.id());
         }
-        services.insert(key, render::service(instance));
+        services.insert(key, json!(render::service(instance)));
     }
     Ok(Json(json!(services)))
 }

@@ -19,7 +19,7 @@ pub(super) async fn list(State(consul): State<Consul>, Caller(caller): Caller, u
         let instance = record.instance();
         let count = record.health.checks().count();
         let service_id = render::consul_id(instance);
-        let mut common = render::check(instance);
+        let mut common = json!(render::check(instance));
         common["Definition"] = json!({});
         let mut add = |id: String, name: Option<&str>, kind: &str, status: CheckStatus, output: &str, notes: &str| {
             let mut entry = common.clone();

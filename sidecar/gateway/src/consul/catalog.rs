@@ -18,16 +18,15 @@ use futures_util::{
     future::{select_all, try_join_all},
 };
 use quorate_recipes::Instance;
-use serde::{Serialize, Serializer};
-use serde_json::Value;
+use serde::Serialize;
 
 use super::{
     Consul, Result,
     params::{Params, ReadOptions},
-    render,
+    render::{self, Entry, Format},
 };
 use crate::{
-    ApiError, Blocking, Caller, Instances, Principal, Purpose, Services, Source, buffers::Charged,
+    ApiError, Blocking, Caller, Instances, Principal, Purpose, Services, Source, background, buffers::Charged,
     sources::ServiceInstances, views::Snapshot, waiters::Wait,
 };
 
@@ -37,18 +36,20 @@ const REREADS_MAX: usize = 2;
 pub(super) async fn services(State(consul): State<Consul>, Caller(caller): Caller, uri: Uri) -> Result<Response> {
     let catalog = consul.read::<Services>(&caller, "", &Params::new(&uri, &[])?).await?;
     consul.gateway.check_instances(catalog.value.has_instances())?;
-    let body = catalog.render(consul.gateway.buffers(), "consul", || {
-        let listed = catalog.value.services.iter().filter(|service| service.instances > 0);
-        listed.map(|service| (&service.name, &service.tags)).collect::<BTreeMap<_, _>>()
-    })?;
+    let body = catalog
+        .render(consul.gateway.buffers(), "consul", || {
+            let listed = catalog.value.services.iter().filter(|service| service.instances > 0);
+            listed.map(|service| (&service.name, &service.tags)).collect::<BTreeMap<_, _>>()
+        })
+        .await?;
     Ok(consul.respond(catalog.sequence, body))
 }
 
 pub(super) async fn nodes(State(consul): State<Consul>, Caller(caller): Caller, uri: Uri) -> Result<Response> {
     let (index, services) = consul.read_all(&caller, &Params::new(&uri, &[])?).await?;
-    let instances = services.iter().flat_map(|service| &service.value.all);
+    let instances = services.iter().flat_map(|service| service.value.listed.all());
     let addresses: BTreeSet<_> = instances.filter_map(|instance| instance.address()).collect();
-    consul.respond_uncached(index, &Entries(addresses.into_iter().collect(), render::node))
+    consul.respond_uncached(index, &Vec::from_iter(addresses.into_iter().map(render::node)))
 }
 
 pub(super) async fn service(
@@ -58,7 +59,7 @@ pub(super) async fn service(
     uri: Uri,
 ) -> Result<Response> {
     let params = Params::new(&uri, &[])?;
-    consul.instances(&caller, &name, &params, ("catalog", render::catalog_entry)).await
+    consul.instances(&caller, &name, &params, Format::Catalog).await
 }
 
 pub(super) async fn health(
@@ -68,7 +69,7 @@ pub(super) async fn health(
     uri: Uri,
 ) -> Result<Response> {
     let params = Params::new(&uri, &[])?;
-    consul.instances(&caller, &name, &params, ("health", render::health_entry)).await
+    consul.instances(&caller, &name, &params, Format::Health).await
 }
 
 pub(super) async fn checks(
@@ -78,7 +79,7 @@ pub(super) async fn checks(
     uri: Uri,
 ) -> Result<Response> {
     let params = Params::new(&uri, &[])?;
-    consul.instances(&caller, &name, &params, ("checks", render::check)).await
+    consul.instances(&caller, &name, &params, Format::Checks).await
 }
 
 pub(super) async fn checks_in_state(
@@ -88,9 +89,9 @@ pub(super) async fn checks_in_state(
     uri: Uri,
 ) -> Result<Response> {
     let (index, services) = consul.read_all(&caller, &Params::new(&uri, &[])?).await?;
-    let instances = services.iter().flat_map(|service| &service.value.all).map(|instance| &**instance);
+    let instances = services.iter().flat_map(|service| service.value.listed.all()).map(|instance| &**instance);
     let wanted = instances.filter(|instance| state == "any" || state == render::state(instance));
-    consul.respond_uncached(index, &Entries(wanted.collect(), render::check))
+    consul.respond_uncached(index, &Vec::from_iter(wanted.map(|instance| Entry(Format::Checks, instance))))
 }
 
 impl Consul {
@@ -143,6 +144,7 @@ impl Consul {
     async fn prepare(&self, caller: &Principal, params: &Params) -> std::result::Result<ReadOptions, ApiError> {
         let options = params.read_options()?;
         if options.is_consistent {
+            background::enter().await;
             let client = self.gateway.pool().writer(caller, Purpose::Requests)?;
             client.connected().await?;
             client.sync("/").await?;
@@ -163,26 +165,22 @@ impl Consul {
         self.gateway.views().read::<S>(caller, key, blocking).await
     }
 
-    async fn instances(
-        &self,
-        caller: &Principal,
-        service: &str,
-        params: &Params,
-        (format, render): (&str, fn(&Instance) -> Value),
-    ) -> Result<Response> {
-        let passing = format == "health" && params.flag("passing")? == Some(true);
-        let tags: Vec<_> = params.all("tag").filter(|tag| format != "checks" && !tag.is_empty()).collect();
+    async fn instances(&self, caller: &Principal, service: &str, params: &Params, format: Format) -> Result<Response> {
+        let passing = format == Format::Health && params.flag("passing")? == Some(true);
+        let tags: Vec<_> = params.all("tag").filter(|tag| format != Format::Checks && !tag.is_empty()).collect();
         let snapshot = self.read::<Instances>(caller, service, params).await?;
-        self.gateway.check_instances(!snapshot.value.all.is_empty())?;
-        let body = snapshot.render(self.gateway.buffers(), ("consul", format, passing, &tags), || {
-            let instances = if passing { &snapshot.value.up } else { &snapshot.value.all };
-            let has_tags = |instance: &&Arc<Instance>| {
-                tags.iter().all(|tag| instance.tags().any(|own| own.eq_ignore_ascii_case(tag)))
-            };
-            // An instance with a fixed URI is up even without an address, but Consul's clients cannot call it.
-            let instances = instances.iter().filter(|instance| !passing || render::state(instance) == "passing");
-            Entries(instances.filter(has_tags).map(|instance| &**instance).collect(), render)
-        })?;
+        self.gateway.check_instances(!snapshot.value.is_empty())?;
+        let body = snapshot
+            .render(self.gateway.buffers(), ("consul", format, passing, &tags), || {
+                let has_tags = |instance: &&Arc<Instance>| {
+                    tags.iter().all(|tag| instance.tags().any(|own| own.eq_ignore_ascii_case(tag)))
+                };
+                // An instance with a fixed URI is up even without an address, but Consul's clients cannot call it.
+                let instances =
+                    snapshot.value.iter(passing).filter(|instance| !passing || render::state(instance) == "passing");
+                Vec::from_iter(instances.filter(has_tags).map(|instance| Entry(format, instance)))
+            })
+            .await?;
         Ok(self.respond(snapshot.sequence, body))
     }
 
@@ -202,14 +200,5 @@ impl Consul {
         let known_leader = if stale_for.is_zero() { "true" } else { "false" };
         headers.insert("x-consul-knownleader", header::HeaderValue::from_static(known_leader));
         response
-    }
-}
-
-/// Renders entries one at a time, because a `Value` is many times as large as its JSON.
-struct Entries<'a, T: ?Sized>(Vec<&'a T>, fn(&T) -> Value);
-
-impl<T: ?Sized> Serialize for Entries<'_, T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.0.iter().map(|entry| (self.1)(entry)))
     }
 }

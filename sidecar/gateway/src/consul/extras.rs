@@ -1,10 +1,10 @@
 //! The fields of a Consul service that an instance cannot express. They travel in one metadata entry.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
 use quorate_recipes::discovery::Instance;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::registrar::CONSUL_KEY;
 
@@ -53,32 +53,5 @@ impl Extras {
     /// The weight of an SRV record.
     pub(crate) fn weight(&self, instance: &Instance) -> u32 {
         if instance.failed_checks().is_some() { self.warning_weight.unwrap_or(1) } else { instance.weight() }
-    }
-
-    /// Completes the rendered service of `instance`.
-    pub(super) fn apply(mut self, instance: &Instance, service: &mut Value) {
-        let address = instance.address().unwrap_or_default();
-        let port = self.port(instance).unwrap_or(0);
-        if let Ok(ip) = address.parse::<IpAddr>() {
-            for name in if ip.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] } {
-                self.tagged_addresses.entry(name.into()).or_insert(TaggedAddress { address: address.into(), port });
-            }
-        }
-        if !self.tagged_addresses.is_empty() {
-            service["TaggedAddresses"] = json!(self.tagged_addresses);
-        }
-        if let Some(tags) = self.tags {
-            service["Tags"] = tags.into();
-        }
-        let meta = service["Meta"].as_object_mut().expect("it was rendered from a map");
-        for (key, value) in self.meta {
-            match value {
-                Some(value) => meta.insert(key, value.into()),
-                None => meta.remove(&key),
-            };
-        }
-        service["Port"] = port.into();
-        service["EnableTagOverride"] = self.enable_tag_override.into();
-        service["Weights"]["Warning"] = self.warning_weight.unwrap_or(instance.weight().min(1)).into();
     }
 }

@@ -43,12 +43,14 @@ struct Consul {
 }
 
 pub(crate) fn routes(gateway: &Gateway, registrar: &Registrar) -> Router {
+    let cached = Router::new()
+        .route("/v1/catalog/service/{*name}", get(catalog::service))
+        .route("/v1/health/service/{*name}", get(catalog::health))
+        .route_layer(from_fn_with_state(gateway.host().clone(), background::handle_unless_cached));
     Router::new()
         .route("/v1/catalog/datacenters", get(async || axum::Json([DATACENTER])))
         .route("/v1/catalog/nodes", get(catalog::nodes))
         .route("/v1/catalog/services", get(catalog::services))
-        .route("/v1/catalog/service/{*name}", get(catalog::service))
-        .route("/v1/health/service/{*name}", get(catalog::health))
         .route("/v1/health/checks/{*name}", get(catalog::checks))
         .route("/v1/health/state/{state}", get(catalog::checks_in_state))
         .route("/v1/status/leader", get(agent::leader))
@@ -56,6 +58,7 @@ pub(crate) fn routes(gateway: &Gateway, registrar: &Registrar) -> Router {
         .route("/v1/agent/services", get(agent::services))
         .route("/v1/agent/checks", get(agent_checks::list))
         .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
+        .merge(cached)
         // The routes below keep instances registered. They wait for the background runtime only to read or change an override.
         .route("/v1/agent/service/register", put(agent::register))
         .route("/v1/agent/service/deregister/{*id}", put(agent::deregister))

@@ -2,12 +2,13 @@
 //!
 //! An instance's node is named after its address, and its status is one check.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr};
 
 use quorate_recipes::discovery::{Instance, Status};
-use serde_json::{Value, json};
+use serde::{Serialize, Serializer};
+use serde_json::json;
 
-use super::{DATACENTER, Extras};
+use super::{DATACENTER, Extras, extras::TaggedAddress};
 
 pub(super) const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
 /// Spring Cloud Consul recognizes maintenance mode by the name of the check.
@@ -29,59 +30,171 @@ pub(super) fn check_id(consul_id: &str, number: usize, count: usize) -> String {
     if count == 1 { format!("service:{consul_id}") } else { format!("service:{consul_id}:{number}") }
 }
 
-/// An entry of `catalog/nodes`.
-pub(super) fn node(address: &str) -> Value {
-    json!({ "ID": "", "Node": address, "Address": address, "Datacenter": DATACENTER, "TaggedAddresses": {}, "Meta": {} })
+/// The route whose entries are rendered.
+#[derive(Clone, Copy, Hash, PartialEq, Eq)]
+pub(super) enum Format {
+    Catalog,
+    Health,
+    Checks,
 }
 
-/// An entry of `health/service`.
-pub(super) fn health_entry(instance: &Instance) -> Value {
-    json!({ "Node": node(address(instance)), "Service": service(instance), "Checks": [check(instance)] })
-}
+/// An instance, which is rendered when it is serialized.
+pub(super) struct Entry<'a>(pub(super) Format, pub(super) &'a Instance);
 
-/// An entry of `catalog/service`.
-pub(super) fn catalog_entry(instance: &Instance) -> Value {
-    let mut service = service(instance);
-    let mut entry = json!({
-        "ID": "", "Node": address(instance), "Address": address(instance), "Datacenter": DATACENTER,
-        "TaggedAddresses": {}, "NodeMeta": {}, "ServiceKind": "", "ServiceName": instance.name(),
-    });
-    for field in ["ID", "Tags", "Address", "Weights", "Meta", "Port", "EnableTagOverride"] {
-        entry[format!("Service{field}")] = service[field].take();
+impl Serialize for Entry<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(format, instance) = *self;
+        match format {
+            Format::Catalog => catalog_entry(instance).serialize(serializer),
+            Format::Health => {
+                HealthEntry { node: node(address(instance)), service: service(instance), checks: [check(instance)] }
+                    .serialize(serializer)
+            }
+            Format::Checks => check(instance).serialize(serializer),
+        }
     }
-    if let Some(tagged) = service.get_mut("TaggedAddresses") {
-        entry["ServiceTaggedAddresses"] = tagged.take();
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthEntry<'a> {
+    node: Node<'a>,
+    service: Service<'a>,
+    checks: [Check<'a>; 1],
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Node<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    node: &'a str,
+    address: &'a str,
+    datacenter: &'a str,
+    tagged_addresses: BTreeMap<&'a str, &'a str>,
+    meta: BTreeMap<&'a str, &'a str>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Service<'a> {
+    #[serde(rename = "ID")]
+    id: Cow<'a, str>,
+    service: &'a str,
+    tags: Vec<Cow<'a, str>>,
+    meta: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
+    address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<String, TaggedAddress>,
+    port: u16,
+    weights: Weights,
+    enable_tag_override: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Weights {
+    passing: u32,
+    warning: u32,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Check<'a> {
+    node: &'a str,
+    #[serde(rename = "CheckID")]
+    check_id: String,
+    name: String,
+    status: &'a str,
+    notes: &'a str,
+    output: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: Cow<'a, str>,
+    service_name: &'a str,
+    service_tags: Vec<Cow<'a, str>>,
+}
+
+/// An entry of `catalog/nodes`.
+pub(super) fn node(address: &str) -> Node<'_> {
+    Node { node: address, address, datacenter: DATACENTER, ..Node::default() }
+}
+
+fn catalog_entry(instance: &Instance) -> impl Serialize {
+    let Service { id, service, tags, meta, address, tagged_addresses, port, weights, enable_tag_override } =
+        service(instance);
+    let mut entry = json!({
+        "ID": "", "Node": address, "Address": address, "Datacenter": DATACENTER, "TaggedAddresses": {}, "NodeMeta": {},
+        "ServiceKind": "", "ServiceName": service, "ServiceID": id, "ServiceTags": tags, "ServiceAddress": address,
+        "ServiceWeights": weights, "ServiceMeta": meta, "ServicePort": port, "ServiceEnableTagOverride": enable_tag_override,
+    });
+    if !tagged_addresses.is_empty() {
+        entry["ServiceTaggedAddresses"] = json!(tagged_addresses);
     }
     entry
 }
 
-pub(super) fn service(instance: &Instance) -> Value {
-    let mut meta: BTreeMap<_, _> = instance.custom_metadata().collect();
-    meta.extend(["zone", "weight"].into_iter().filter_map(|key| Some((key, instance.metadata(key)?))));
-    if instance.tls_port().is_some() {
-        // Spring Cloud Consul chooses the scheme by this entry.
-        meta.insert("secure", "true");
+pub(super) fn service(instance: &Instance) -> Service<'_> {
+    let mut extras = Extras::of(instance);
+    let address = address(instance);
+    let port = extras.port(instance).unwrap_or(0);
+    if let Ok(ip) = address.parse::<IpAddr>() {
+        for name in if ip.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] } {
+            extras.tagged_addresses.entry(name.into()).or_insert(TaggedAddress { address: address.into(), port });
+        }
     }
-    let mut service = json!({
-        "ID": consul_id(instance), "Service": instance.name(), "Tags": instance.tags().collect::<Vec<_>>(), "Meta": meta,
-        "Address": address(instance), "Weights": { "Passing": instance.weight() },
-    });
-    Extras::of(instance).apply(instance, &mut service);
-    service
+    Service {
+        id: consul_id(instance),
+        service: instance.name(),
+        tags: tags(instance, extras.tags),
+        meta: meta(instance, extras.meta),
+        address,
+        tagged_addresses: extras.tagged_addresses,
+        port,
+        weights: Weights {
+            passing: instance.weight(),
+            warning: extras.warning_weight.unwrap_or(instance.weight().min(1)),
+        },
+        enable_tag_override: extras.enable_tag_override,
+    }
 }
 
-pub(super) fn check(instance: &Instance) -> Value {
+fn tags(instance: &Instance, as_sent: Option<Vec<String>>) -> Vec<Cow<'_, str>> {
+    as_sent.map_or_else(|| instance.tags().map(Cow::from).collect(), |tags| tags.into_iter().map(Cow::from).collect())
+}
+
+fn meta(instance: &Instance, overrides: BTreeMap<String, Option<String>>) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
+    let reserved = ["zone", "weight"].into_iter().filter_map(|key| Some((key, instance.metadata(key)?)));
+    // Spring Cloud Consul chooses the scheme by this entry.
+    let secure = instance.tls_port().map(|_| ("secure", "true"));
+    let entries = instance.custom_metadata().chain(reserved).chain(secure);
+    let mut meta: BTreeMap<Cow<'_, str>, _> = entries.map(|(key, value)| (key.into(), value.into())).collect();
+    for (key, value) in overrides {
+        match value {
+            Some(value) => meta.insert(key.into(), value.into()),
+            None => meta.remove(&*key),
+        };
+    }
+    meta
+}
+
+pub(super) fn check(instance: &Instance) -> Check<'_> {
     let id = consul_id(instance);
     let status = instance.effective_status();
     let (check_id, name) = match status {
         Status::OutOfService => (format!("{MAINTENANCE_PREFIX}{id}"), MAINTENANCE_NAME.into()),
         _ => (format!("service:{id}"), format!("Service '{}' check", instance.name())),
     };
-    json!({
-        "Node": address(instance), "CheckID": check_id, "Name": name, "Status": state(instance), "Notes": "",
-        "Output": instance.failed_checks().unwrap_or(status.as_str()), "ServiceID": id, "ServiceName": instance.name(),
-        "ServiceTags": Extras::of(instance).tags.unwrap_or_else(|| instance.tags().map(str::to_owned).collect()),
-    })
+    Check {
+        node: address(instance),
+        check_id,
+        name,
+        status: state(instance),
+        notes: "",
+        output: instance.failed_checks().unwrap_or(status.as_str()),
+        service_id: id,
+        service_name: instance.name(),
+        service_tags: tags(instance, Extras::of(instance).tags),
+    }
 }
 
 pub(super) fn state(instance: &Instance) -> &'static str {

@@ -166,7 +166,8 @@ impl Zone {
             Err(error) => return Err(error),
         };
         // A view keeps instances that vanish together for a few seconds, but the catalog does not.
-        let is_retained = || views.peek::<Instances>(&principal, service).is_some_and(|view| !view.value.up.is_empty());
+        let is_retained =
+            || views.peek::<Instances>(&principal, service).is_some_and(|view| view.value.listed.usable_count() > 0);
         let found = listed.or_else(|| is_retained().then(|| service.to_owned()));
         let Some(service) = found else {
             // The catalog omits the services that the sidecar may not read, and NXDOMAIN would deny that they exist.
@@ -177,10 +178,10 @@ impl Zone {
             };
         };
         let instances = views.read::<Instances>(&principal, &service, Blocking::NONE).await?;
-        self.gateway.check_instances(!instances.value.all.is_empty())?;
+        self.gateway.check_instances(!instances.value.is_empty())?;
         let has_tag =
             |instance: &&Arc<Instance>| tag.is_none_or(|tag| instance.tags().any(|own| own.eq_ignore_ascii_case(tag)));
-        Ok(Some(instances.value.up.iter().filter(has_tag).cloned().collect()))
+        Ok(Some(instances.value.listed.instances().filter(has_tag).cloned().collect()))
     }
 
     /// Returns the known addresses of instances. Fails if they have host names, but no known address.

@@ -68,6 +68,16 @@ pub(super) enum Kind {
     Election,
 }
 
+/// The guarantee that a caller holds the lock for `valid_for_ms` after its request arrived.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+pub(super) struct Lease {
+    /// The id with which to renew and release the lock.
+    pub(super) id: String,
+    #[serde(flatten)]
+    pub(super) promise: Promise,
+}
+
 /// What a response guarantees to the holder.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(JsonSchema))]
@@ -81,6 +91,15 @@ pub(super) struct Promise {
     /// Present while the sidecar is shutting down. Keep renewing until the deadline: the lock survives a restart.
     #[serde(skip_serializing_if = "Not::not")]
     leaving: bool,
+    #[serde(skip)]
+    deadline: BootInstant,
+}
+
+impl Promise {
+    /// The same guarantee, in the response to a request that arrived at another time.
+    pub(super) fn counted_from(self, arrival: BootInstant) -> Self {
+        Self { valid_for_ms: self.deadline.saturating_duration_since(arrival).as_millis(), ..self }
+    }
 }
 
 /// What all holds of a gateway share.
@@ -234,6 +253,24 @@ impl Hold {
             }
         }
         self.respond("renew", arrival, arrival).await
+    }
+
+    /// Waits until another contender is known to be ahead, or the wait is over.
+    pub(super) async fn queued(&self) {
+        _ = self.state.subscribe().wait_for(|state| !matches!(state, State::Waiting { is_queued: false, .. })).await;
+    }
+
+    /// Restarts the TTL. Returns `None` unless the lock is held, and [`Hold::loss`] then has the reason.
+    pub(super) fn renew_now(&self) -> Option<Promise> {
+        let now = self.now();
+        self.is_renewed.fetch_or(!self.is_waiting(), Relaxed);
+        self.extend(now, now)
+    }
+
+    /// Waits until the lock is not held, and returns the error of a renewal.
+    pub(super) async fn loss(&self) -> ApiError {
+        _ = self.state.subscribe().wait_for(|state| !matches!(state, State::Held { .. })).await;
+        self.refusal("renew").await
     }
 
     /// Releases the lock or leaves the queue. Returns whether the lock was held until then.
@@ -425,26 +462,31 @@ impl Hold {
 
     /// A successful response restarts the TTL at `since`.
     async fn respond(&self, operation: &str, arrival: BootInstant, since: BootInstant) -> Result<Promise, ApiError> {
-        if let Some(lease) = self.extend(arrival, since) {
-            return Ok(lease);
+        match self.extend(arrival, since) {
+            Some(promise) => Ok(promise),
+            None => Err(self.refusal(operation).await),
         }
+    }
+
+    /// Explains why the lock is not held.
+    async fn refusal(&self, operation: &str) -> ApiError {
         if !self.state.borrow().is_reportable() {
             self.finished().await;
         }
         match &*self.state.borrow() {
             State::Releasing(Ok(reason @ LossReason::PermissionDenied)) | State::Finished(Ok(reason)) => {
-                Err(reason.error(&format!("{operation} {}", self.target)))
+                reason.error(&format!("{operation} {}", self.target))
             }
-            State::Releasing(Err(error)) | State::Finished(Err(error)) => Err(error.clone()),
-            State::Waiting { .. } => Err(lock_busy(format!(
+            State::Releasing(Err(error)) | State::Finished(Err(error)) => error.clone(),
+            State::Waiting { .. } => lock_busy(format!(
                 "cannot {operation} {}: it has not been granted yet; repeat the acquire request until it succeeds",
                 self.target
-            ))),
-            State::Held { .. } | State::Releasing(Ok(_)) => Err(ApiError::unavailable(format!(
+            )),
+            State::Held { .. } | State::Releasing(Ok(_)) => ApiError::unavailable(format!(
                 "cannot {operation} {}: it has expired or is being released, which the ensemble has not confirmed yet; \
                  stop the work that it protects",
                 self.target
-            ))),
+            )),
         }
     }
 
@@ -481,9 +523,10 @@ impl Hold {
             valid_for = valid_for.min(session.lease_until().saturating_duration_since(arrival));
         }
         let mut reported = self.reported.lock();
-        let deadline = Some(arrival + valid_for);
-        *reported = Reported { deadline, earlier_deadline: reported.deadline.or(deadline), leaving };
-        Promise { token: token.0, ttl_ms: ttl.as_millis(), valid_for_ms: valid_for.as_millis(), leaving }
+        let deadline = arrival + valid_for;
+        *reported =
+            Reported { deadline: Some(deadline), earlier_deadline: reported.deadline.or(Some(deadline)), leaving };
+        Promise { token: token.0, ttl_ms: ttl.as_millis(), valid_for_ms: valid_for.as_millis(), leaving, deadline }
     }
 
     fn now(&self) -> BootInstant {

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use crate::ApiError;
 
+pub(super) const BYTES_MAX: usize = 64;
 /// The length of the base32 text that Go's `crypto/rand.Text` returns.
 const BASE32_LENGTH: usize = 26;
 

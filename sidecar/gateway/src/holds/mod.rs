@@ -4,8 +4,12 @@
 //! therefore share one wait queue and one sequence of fencing tokens with all other clients.
 //!
 //! This module keeps the table of holds, which makes requests idempotent. [`hold`] has the life of one hold.
+//! A [`batch`] shares requests among many holds, and a [`channel`] keeps its operations between those requests.
 //! Holds survive a restart: [`store`] saves their sessions, and [`recovery`] finds them in the tree again.
 
+mod acquisition;
+mod batch;
+mod channel;
 mod contender;
 mod hold;
 mod id;
@@ -20,8 +24,10 @@ use std::{
     time::Duration,
 };
 
+use acquisition::Acquisition;
 use axum::http::StatusCode;
-use contender::{Contender, Description};
+use channel::Channels;
+use contender::Contender;
 use hold::{Context, Hold, Target};
 use loss::LossReason;
 use parking_lot::{Mutex, MutexGuard};
@@ -50,6 +56,7 @@ type Key = (Principal, Tag);
 pub(crate) struct Holds {
     gateway: Gateway,
     context: Arc<Context>,
+    channels: Channels,
     recovering: Recovering,
     table: Arc<Mutex<Table>>,
     tasks: TaskTracker,
@@ -75,6 +82,7 @@ impl Holds {
         let losses = losses.with_description("Locks and leaderships that HTTP callers lost, by reason.").build();
         let mut holds = Self {
             gateway: gateway.clone(),
+            channels: Channels::new(gateway, limit),
             recovering: Recovering::default(),
             context: Arc::new(Context { store, gateway: gateway.clone(), stops_for_good, losses }),
             table,
@@ -93,14 +101,8 @@ impl Holds {
     }
 
     /// Finds the hold with this key, or joins the wait queue with a new one.
-    fn enter(
-        &self,
-        key: Key,
-        id: &str,
-        target: Target,
-        holder: Description,
-        wait: Duration,
-    ) -> Result<Arc<Hold>, ApiError> {
+    fn enter(&self, key: Key, id: &str, acquisition: Acquisition) -> Result<Arc<Hold>, ApiError> {
+        let Acquisition { target, holder, wait } = acquisition;
         let mut table = self.table.lock();
         let found = table.find(&key);
         // Version 0.9.0 accepted any id, and its waiters repeat their requests after an upgrade.

@@ -70,6 +70,34 @@ async fn locks_and_registrations_outlast_a_blocked_background_runtime() {
 }
 
 #[quorate_testkit::test]
+async fn only_cached_reads_pass_a_blocked_background_runtime() {
+    let (harness, background) = start().await;
+    let http = harness.http(1);
+    let cached = ["/api/v1/instances?at=a", "/api/v1/config?at=a", "/v1/health/service/a"];
+    for path in cached {
+        http.get(path).await.ok();
+    }
+    let (unblock, blocked) = mpsc::channel::<()>();
+    background.spawn(async move { blocked.recv() });
+
+    let others =
+        ["/api/v1/instances?at=b", "/api/v1/instances?at=a&tag=new", "/api/v1/config?at=a&limit=1"].map(|path| {
+            let http = http.clone();
+            tokio::spawn(async move { http.get(path).await })
+        });
+    sleep(Duration::from_secs(1)).await;
+    for path in cached {
+        http.get(path).await.ok();
+    }
+
+    assert!(!others.iter().any(|read| read.is_finished()), "a view was loaded or rendered on the serving runtime");
+    drop(unblock);
+    for read in others {
+        read.await.unwrap().ok();
+    }
+}
+
+#[quorate_testkit::test]
 async fn background_tasks_are_dropped_with_their_member() {
     let (harness, background) = start().await;
     let (held, dropped) = oneshot::channel::<()>();

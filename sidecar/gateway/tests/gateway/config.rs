@@ -127,3 +127,18 @@ async fn an_edit_applies_all_changes_or_none_and_can_be_repeated() {
     let without_effect = http.post(CONFIG, edit(json!([{ "key": "misspelled", "value": null }]))).await.ok();
     assert!(without_effect["warnings"][0].as_str().unwrap().contains("misspelled"), "{without_effect}");
 }
+
+#[quorate_testkit::test]
+async fn edit_starts_from_what_other_clients_have_written_since_the_previous_one() {
+    let h = Harness::start(3).await;
+    let client = h.client().await;
+    let http = h.http(1);
+
+    for round in 0..10 {
+        client.set("/config/orders/size", format!("other {round}")).or_create().await.unwrap();
+        http.post("/api/v1/config", json!({"application": "orders", "changes": [{"key": "size", "value": "mine"}]}))
+            .await
+            .ok();
+        assert_eq!(client.get("/config/orders/size").linearizable().await.unwrap().data, "mine");
+    }
+}

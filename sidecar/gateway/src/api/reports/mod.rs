@@ -109,13 +109,15 @@ async fn locks(
         None => (gateway.views().read::<LockList>(&principal, "", blocking).await?, LISTED_ENTRIES_MAX),
     };
     let all = snapshot.value.get()?;
-    Ok(gateway.respond(&snapshot, (&page, &text), || {
-        let matching: Vec<_> = all.locks.iter().filter(|lock| lock.matches(&text)).collect();
-        let stuck = matching.iter().filter(|lock| lock.problem.is_some()).count();
-        let (locks, next) = page_of(&page, &matching, |lock| problems_first(lock.problem.is_some(), &lock.path));
-        let locks = locks.iter().map(|lock| lock.truncated(entries_max)).collect();
-        LockPage { locks, total: matching.len(), stuck, next }
-    }))
+    Ok(gateway
+        .respond(&snapshot, (&page, &text), || {
+            let matching: Vec<_> = all.locks.iter().filter(|lock| lock.matches(&text)).collect();
+            let stuck = matching.iter().filter(|lock| lock.problem.is_some()).count();
+            let (locks, next) = page_of(&page, &matching, |lock| problems_first(lock.problem.is_some(), &lock.path));
+            let locks = locks.iter().map(|lock| lock.truncated(entries_max)).collect();
+            LockPage { locks, total: matching.len(), stuck, next }
+        })
+        .await)
 }
 
 #[derive(Serialize)]
@@ -140,13 +142,15 @@ async fn jobs(
     let key = query.at.as_deref().map(check_path).transpose()?.unwrap_or_default();
     let snapshot = gateway.views().read::<JobList>(&principal, key, blocking).await?;
     let all = &snapshot.value.get()?.jobs;
-    Ok(gateway.respond(&snapshot, (&page, &text), || {
-        let matching: Vec<_> = all.iter().filter(|job| job.matches(&text)).collect();
-        let failing = matching.iter().filter(|job| job.problem.is_some()).count();
-        let total = matching.len();
-        let (jobs, next) = page_of(&page, matching, |job| problems_first(job.problem.is_some(), &job.path));
-        JobPage { jobs, total, failing, next }
-    }))
+    Ok(gateway
+        .respond(&snapshot, (&page, &text), || {
+            let matching: Vec<_> = all.iter().filter(|job| job.matches(&text)).collect();
+            let failing = matching.iter().filter(|job| job.problem.is_some()).count();
+            let total = matching.len();
+            let (jobs, next) = page_of(&page, matching, |job| problems_first(job.problem.is_some(), &job.path));
+            JobPage { jobs, total, failing, next }
+        })
+        .await)
 }
 
 #[derive(Serialize)]
@@ -168,12 +172,14 @@ async fn sessions(
     let text = lower(query.q);
     let snapshot = gateway.views().read::<SessionList>(&principal, "", blocking).await?;
     let all = snapshot.value.get()?;
-    Ok(gateway.respond(&snapshot, ("list", &page, &text), || {
-        let matching: Vec<_> = all.iter().filter(|session| session.matches(&text)).collect();
-        let total = matching.len();
-        let (sessions, next) = page.of(matching, |session| session.id.as_str());
-        SessionPage { sessions, total, next }
-    }))
+    Ok(gateway
+        .respond(&snapshot, ("list", &page, &text), || {
+            let matching: Vec<_> = all.iter().filter(|session| session.matches(&text)).collect();
+            let total = matching.len();
+            let (sessions, next) = page.of(matching, |session| session.id.as_str());
+            SessionPage { sessions, total, next }
+        })
+        .await)
 }
 
 async fn session(
@@ -184,7 +190,7 @@ async fn session(
     let id = session_id("at", &query.at)?.to_string();
     let snapshot = gateway.views().read::<SessionList>(&principal, "", query.blocking()).await?;
     let all = snapshot.value.get()?;
-    Ok(gateway.respond(&snapshot, ("one", &id), || Details::new(all.iter().find(|session| session.id == id))))
+    Ok(gateway.respond(&snapshot, ("one", &id), || Details::new(all.iter().find(|session| session.id == id))).await)
 }
 
 #[derive(Deserialize)]
@@ -227,7 +233,7 @@ async fn applications(
 ) -> Result<Response, ApiError> {
     let snapshot = gateway.views().read::<Applications>(&principal, "", query.blocking()).await?;
     let applications = &snapshot.value.get()?.applications;
-    Ok(gateway.respond(&snapshot, "applications", || ApplicationList { applications }))
+    Ok(gateway.respond(&snapshot, "applications", || ApplicationList { applications }).await)
 }
 
 #[derive(Serialize)]
@@ -250,16 +256,19 @@ async fn replicas(
     let snapshot = gateway.views().read::<Applications>(&principal, "", blocking).await?;
     let report = snapshot.value.get()?;
     check_reports_readable(&*gateway.pool().reader(&principal)?, &query.at).await?;
-    Ok(gateway.respond(&snapshot, ("replicas", &query.at, &page), || {
-        let matching: Vec<_> = report.replicas.iter().filter(|replica| replica.application == query.at).collect();
-        let (replicas, next) = page_of(&page, matching.iter().enumerate(), |(nth, replica)| {
-            let rank = [ReplicaState::Rejected, ReplicaState::Pending].iter().position(|state| *state == replica.state);
-            // One session can have several reports.
-            format!("{} {} {} {nth}", rank.unwrap_or(2), replica.host, replica.session)
-        });
-        let replicas = replicas.into_iter().map(|(_, replica)| *replica).collect();
-        ReplicaPage { replicas, total: matching.len(), next }
-    }))
+    Ok(gateway
+        .respond(&snapshot, ("replicas", &query.at, &page), || {
+            let matching: Vec<_> = report.replicas.iter().filter(|replica| replica.application == query.at).collect();
+            let (replicas, next) = page_of(&page, matching.iter().enumerate(), |(nth, replica)| {
+                let rank =
+                    [ReplicaState::Rejected, ReplicaState::Pending].iter().position(|state| *state == replica.state);
+                // One session can have several reports.
+                format!("{} {} {} {nth}", rank.unwrap_or(2), replica.host, replica.session)
+            });
+            let replicas = replicas.into_iter().map(|(_, replica)| *replica).collect();
+            ReplicaPage { replicas, total: matching.len(), next }
+        })
+        .await)
 }
 
 #[derive(Serialize)]
@@ -280,7 +289,8 @@ async fn keys(
     let stored = gateway.views().read::<Contexts>(&principal, &key, Blocking::NONE).await?;
     let (_, contexts) = &stored.value;
     Ok(gateway
-        .respond(&snapshot, ("keys", &key, stored.sequence), || KeyList { keys: report.key_uses(&query.at, contexts) }))
+        .respond(&snapshot, ("keys", &key, stored.sequence), || KeyList { keys: report.key_uses(&query.at, contexts) })
+        .await)
 }
 
 /// The view omits what the caller may not read, which would look like an application without replicas.
@@ -311,10 +321,12 @@ async fn contexts(
     let snapshot = gateway.views().read::<Contexts>(&principal, &key, query.blocking()).await?;
     let (revision, contexts) = &snapshot.value;
     let reveal = query.reveal.unwrap_or(true);
-    Ok(gateway.respond(&snapshot, reveal, || {
-        let contexts = if reveal { contexts.clone() } else { contexts.iter().map(Context::masked).collect() };
-        ContextList { revision: *revision, contexts }
-    }))
+    Ok(gateway
+        .respond(&snapshot, reveal, || {
+            let contexts = if reveal { contexts.clone() } else { contexts.iter().map(Context::masked).collect() };
+            ContextList { revision: *revision, contexts }
+        })
+        .await)
 }
 
 /// Pages through items in the order of a key that is computed from them.

@@ -127,7 +127,7 @@ impl<R: Reader> Source for Polled<R> {
         in_time::<Self, _>(key, first_reading).await
     }
 
-    fn read(&self) -> (u64, Self::Value) {
+    fn read(&mut self) -> (u64, Self::Value) {
         (self.revision, Reading(self.report.clone()))
     }
 
@@ -339,7 +339,7 @@ impl Source for Contexts {
         Configuration::stored(client, key).await.map(Self)
     }
 
-    fn read(&self) -> (u64, Self::Value) {
+    fn read(&mut self) -> (u64, Self::Value) {
         let revision = self.0.revision();
         (revision, (revision, settings::contexts(&self.0)))
     }

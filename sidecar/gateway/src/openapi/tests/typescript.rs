@@ -29,6 +29,10 @@ fn type_of(schema: &Value) -> String {
     if let Some(name) = referenced_type(schema) {
         return name.to_owned();
     }
+    // A component of the document, which has no Rust type.
+    if schema["$ref"].is_string() {
+        return "unknown".to_owned();
+    }
     let alternatives: Vec<_> = if let Some(values) = variants(schema) {
         values.iter().map(Value::to_string).collect()
     } else if let Some(schemas) = schema["anyOf"].as_array() {
