@@ -1,4 +1,4 @@
-"""Requests more locks through the Python library than the HTTP port has connections. No granted lock may be lost."""
+"""Requests more locks through the Python library than the sidecar holds. No granted lock may be lost."""
 
 import asyncio
 from collections import Counter
@@ -9,24 +9,26 @@ from ..bystander import check_operations, member_with_bystander
 from ..http_api import Caller
 from ..server import Server
 from ..testbed import Testbed
-from .http_locks import WAITING_LIMIT
+from .http_locks import HOLDERS
 
 TTL = 10
+# The bystander is a holder too.
+GRANTED = HOLDERS - 1
 
 
 def growth(bed: Testbed) -> None:
     with member_with_bystander(bed) as member:
-        outcomes = asyncio.run(_hold_many(member, steps=[35] * 24))
-        assert outcomes["kept"] >= WAITING_LIMIT, "fewer locks were granted than documented"
+        outcomes = asyncio.run(_hold_many(member, steps=[100] * 22))
+        assert outcomes["kept"] == GRANTED, "another number of locks was granted than documented"
         assert set(outcomes) == {"kept", "refused (limit)"}, "the excess must be refused with status 429"
         check_operations(member)
 
 
 def burst(bed: Testbed) -> None:
     with member_with_bystander(bed) as member:
-        # The library opens eight connections at a time, so much of the excess fails before it is sent.
-        outcomes = asyncio.run(_hold_many(member, steps=[2_000]))
-        assert outcomes["kept"] >= WAITING_LIMIT, "fewer locks were granted than documented"
+        outcomes = asyncio.run(_hold_many(member, steps=[5_000]))
+        assert set(outcomes) == {"kept", "refused (limit)"}, "the excess must be refused with status 429"
+        assert outcomes["kept"] == GRANTED, "another number of locks was granted than documented"
         check_operations(member)
 
 

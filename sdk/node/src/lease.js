@@ -9,18 +9,17 @@ const { randomUUID } = require('node:crypto');
 const { guardListeners } = require('./callbacks.js');
 const { LockError, QuorateError, hasCode, messageOf } = require('./errors.js');
 const { exact } = require('./sidecar.js');
-const { after, now, pause } = require('./waiting.js');
+const { after, now } = require('./waiting.js');
 
+/** @import { Operations, Renewals } from './channel.js' */
 /** @import { Sidecar } from './sidecar.js' */
+/** @typedef {{ sidecar: Sidecar, operations: Operations, renewals: Renewals }} Transport */
 /** @typedef {{ path: string, kind: 'lock' | 'election', ttl_ms: number, holder: object }} Target */
 
-/** Repeating a request keeps the position in the queue, whereas a `wait_ms` that runs out gives it up. */
-const REPEAT_AFTER_MS = 60_000;
-const WAIT_MAX_MS = 600_000;
+/** Stands for a wait without a limit. */
+const WAIT_MAX_MS = 1e12;
 /** How long a call that does not wait for another holder still waits for the sidecar. */
 const TRY_WITHIN_MS = 3000;
-/** Timers stop while the machine is suspended, so none waits longer than this before it checks the deadline. */
-const TIMER_MAX_MS = 250;
 
 class Lease {
   token = 0;
@@ -29,33 +28,52 @@ class Lease {
   loss;
   /** Whether the work has settled. */
   hasEnded = false;
+  id = randomUUID();
+  deadline = 0;
   #sidecar;
+  #operations;
+  #renewals;
   #target;
-  #id = randomUUID();
   #mayBeQueued = false;
-  #deadline = 0;
   #keptUntil = 0;
+  #workEndedAt = Infinity;
   #hasOutlastedWork = false;
   #cancelTimer = () => {};
-  #work = new AbortController();
-  #renewals = new AbortController();
-  /** Aborts when the renewals stop, which is later than `signal` after `resign`. */
-  stopped = this.#renewals.signal;
+  /** @type {AbortController | undefined} It is expensive, so it is created for work that uses it. */
+  #work;
+  /** @type {QuorateError | undefined} */
+  #released;
+  #isStopped = false;
+  /** @type {PromiseWithResolvers<void>} */
+  #stopped = Promise.withResolvers();
 
   /**
-   * @param {Sidecar} sidecar
+   * @param {Transport} transport
    * @param {Target} target
    */
-  constructor(sidecar, target) {
+  constructor({ sidecar, operations, renewals }, target) {
     this.#sidecar = sidecar;
+    this.#operations = operations;
+    this.#renewals = renewals;
     this.#target = target;
     this.ttlMs = target.ttl_ms;
+  }
+
+  /** Aborts when the work must stop, or has ended. */
+  get signal() {
+    if (this.#work) return this.#work.signal;
+    const { signal } = this.#work = new AbortController();
     /** @param {'aborted' | 'reason' | 'throwIfAborted'} name */
-    const checked = (name) => ({ get: () => (this.remainingMs(), Reflect.get(AbortSignal.prototype, name, this.signal)) });
-    this.signal = /** @type {AbortSignal} */ (Object.defineProperties(this.#work.signal, {
-      aborted: checked('aborted'), reason: checked('reason'), throwIfAborted: checked('throwIfAborted'),
-    }));
-    guardListeners(this.signal, (error) => sidecar.warn('abort', `an abort listener of ${target.path} failed: ${messageOf(error)}`));
+    const checked = (name) => ({ get: () => (this.remainingMs(), Reflect.get(AbortSignal.prototype, name, signal)) });
+    Object.defineProperties(signal, { aborted: checked('aborted'), reason: checked('reason'), throwIfAborted: checked('throwIfAborted') });
+    guardListeners(signal, (error) => this.#sidecar.warn('abort', `an abort listener of ${this.path} failed: ${messageOf(error)}`));
+    if (this.loss || this.hasEnded) this.#work.abort(this.#abortReason());
+    return signal;
+  }
+
+  /** Resolves when the renewals stop, which is later than `signal` after `resign`. */
+  get stopped() {
+    return this.#stopped.promise;
   }
 
   get path() {
@@ -68,7 +86,7 @@ class Lease {
 
   /** How long the release must still wait. */
   get delayMs() {
-    return Math.max(this.#keptUntil - now(), 0);
+    return this.#keptUntil && Math.max(this.#keptUntil - now(), 0);
   }
 
   /** Returns 0 unless the lock is held, and reports the loss if the deadline has passed. */
@@ -77,19 +95,24 @@ class Lease {
     return this.loss ? 0 : remaining;
   }
 
+  /** Throws the reason of `signal` unless the lock is held. */
+  check() {
+    if (!this.held) throw this.#abortReason();
+  }
+
   /**
-   * Waits for the grant. Afterwards, call `release` whatever the result.
+   * Waits for the grant, and starts the renewals. Afterwards, call `release` whatever the result.
    * @param {number} waitMs
    * @param {AbortSignal} signal
    */
   async acquire(waitMs, signal) {
     const { path } = this.#target;
-    const [until, giveUpAt] = [waitMs, waitMs || TRY_WITHIN_MS].map((ms) => now() + ms);
-    for (let failures = 0; ; failures++) {
+    let sent = now();
+    const [until, giveUpAt] = [sent + waitMs, sent + (waitMs || TRY_WITHIN_MS)];
+    for (let failures = 0; ; failures++, sent = now()) {
       signal.throwIfAborted();
-      const sent = now();
       try {
-        return await this.#requestGrant(Math.max(until - sent, 0), Math.max(giveUpAt - sent, 0) + 2000, signal);
+        return await this.#requestGrant(Math.max(until - sent, 0), Math.max(giveUpAt, sent) + 2000, signal);
       } catch (cause) {
         signal.throwIfAborted();
         const failed = now();
@@ -97,7 +120,7 @@ class Lease {
         if (hasCode(cause, 'lock_busy') && failed + 100 >= until) {
           throw new LockError('busy', path, `another holder still has it after ${waitMs} ms; retry, or wait longer`);
         }
-        if (hasCode(cause, 'lock_lost')) [this.#id, this.#mayBeQueued] = [randomUUID(), false];
+        if (hasCode(cause, 'lock_lost')) [this.id, this.#mayBeQueued] = [randomUUID(), false];
         const isTemporary = this.#sidecar.isTemporary(cause) || hasCode(cause, 'lock_busy', 'lock_lost');
         if (!isTemporary || failed >= giveUpAt) {
           const kind = isTemporary && !hasCode(cause, 'unauthenticated') ? 'unavailable' : 'rejected';
@@ -109,17 +132,11 @@ class Lease {
     }
   }
 
-  /** Renews the lock until it is lost or the work has ended. Never rejects. */
-  async renew() {
-    this.#watchDeadline();
-    await this.#renewUntil(this.stopped);
-  }
-
   /** Stops the renewals. Work that continues anyway sees the lock as not held. */
   end() {
     this.remainingMs();
     this.hasEnded = true;
-    this.#stop(new QuorateError('released', `the lock ${this.#target.path} was released`));
+    this.#stop();
   }
 
   /**
@@ -132,9 +149,22 @@ class Lease {
 
   /** Waits until the release is due, and renews the lock meanwhile, because the delay can outlast the deadline. Never rejects. */
   async waitForDelay() {
-    const due = new AbortController();
-    after(this.delayMs, () => due.abort());
-    await Promise.all([this.#confirm(due.signal), this.#renewUntil(due.signal), pause(Infinity, due.signal)]);
+    // Without proof that the lock has outlasted the work, a loss that is reported during the delay may have happened earlier.
+    this.#workEndedAt = now();
+    this.#renewals.add(this, this.#workEndedAt);
+    this.#renewals.renewNow(this);
+    await new Promise((resolve) => after(this.delayMs, () => resolve(undefined)));
+  }
+
+  /**
+   * @param {{ token: number, valid_for_ms: number }} grant
+   * @param {number} sent
+   * @param {number} received
+   */
+  extend(grant, sent, received) {
+    if (grant.token !== this.token) return;
+    this.#hasOutlastedWork ||= sent >= this.#workEndedAt;
+    if (received < this.deadline) this.deadline = Math.max(this.deadline, sent + grant.valid_for_ms);
   }
 
   /**
@@ -143,7 +173,7 @@ class Lease {
    */
   resign(problem) {
     this.loss ??= new LockError('interrupted', this.#target.path, problem, { reason: 'aborted' });
-    this.#work.abort(this.loss);
+    this.#work?.abort(this.loss);
   }
 
   /**
@@ -153,7 +183,7 @@ class Lease {
    */
   interrupt(reason, problem) {
     this.loss ??= new LockError('interrupted', this.#target.path, problem, { reason });
-    this.#stop(this.loss);
+    this.#stop();
   }
 
   /**
@@ -161,15 +191,16 @@ class Lease {
    * @param {AbortSignal} signal
    */
   async release(signal) {
+    this.#stop();
     if (!this.#mayBeQueued) return;
     let attempts = 0;
     try {
-      const { held } = await this.#sidecar.retry(this.ttlMs, signal, () => {
+      const { result } = await this.#sidecar.retry(this.ttlMs, signal, () => {
         attempts++;
-        return this.#sidecar.request('locks/release', { id: this.#id }, this.ttlMs / 2, signal);
+        return this.#operations.call('release', this.id, this.id, now() + this.ttlMs / 2, signal);
       });
       // Within the deadline, this is a loss that no renewal has reported yet, such as an eviction.
-      if (!held && attempts === 1 && now() < this.#deadline) this.#lose('unknown');
+      if (!result.held && attempts === 1 && now() < this.deadline) this.lose('unknown');
     } catch (error) {
       this.#sidecar.warn('release', `cannot release ${this.#target.path}, which is left to expire: ${messageOf(error)}`);
     }
@@ -177,84 +208,62 @@ class Lease {
 
   /**
    * @param {number} waitMs
-   * @param {number} timeoutMs
+   * @param {number} until
    * @param {AbortSignal} signal
    */
-  async #requestGrant(waitMs, timeoutMs, signal) {
-    const [sent, wasQueued] = [now(), this.#mayBeQueued];
-    const body = { ...this.#target, id: this.#id, wait_ms: Math.ceil(Math.min(waitMs, WAIT_MAX_MS)) };
+  async #requestGrant(waitMs, until, signal) {
+    const wasQueued = this.#mayBeQueued;
+    const body = { ...this.#target, id: this.id, wait_ms: Math.ceil(Math.min(waitMs, WAIT_MAX_MS)) };
     this.#mayBeQueued = true;
-    const grant = await this.#sidecar.request('locks/acquire', body, Math.min(timeoutMs, REPEAT_AFTER_MS), signal).catch((error) => {
+    const { sent, result: grant } = await this.#operations.call('acquire', this.id, body, until, signal).catch((error) => {
       // A request that waits can also fail with 401, when its token is revoked.
       this.#mayBeQueued = hasCode(error, 'outcome_unknown', 'unauthenticated') || (wasQueued && !hasCode(error, 'lock_busy'));
       throw error;
     });
     this.token = exact(grant.token);
-    if (sent + grant.valid_for_ms - now() < grant.ttl_ms / 10) {
+    const time = now();
+    if (sent + grant.valid_for_ms - time < grant.ttl_ms / 10) {
       throw new QuorateError('unavailable', 'the grant arrived too late to be used');
     }
     if (grant.ttl_ms < this.ttlMs) {
       this.#sidecar.warn('ttl', `the sidecar shortened the TTL of ${this.#target.path} from ${this.ttlMs} ms to ${grant.ttl_ms} ms`);
     }
-    [this.#deadline, this.ttlMs] = [sent + grant.valid_for_ms, grant.ttl_ms];
-  }
-
-  /**
-   * Checks that the lock has outlasted the work, as an immediate release would. Without this proof, a loss that is
-   * reported during the delay may have happened during the work.
-   * @param {AbortSignal} signal
-   */
-  async #confirm(signal) {
-    const renewal = this.#sidecar.request('locks/renew', { id: this.#id }, this.ttlMs / 2, signal);
-    this.#hasOutlastedWork = await renewal.then((grant) => grant?.token === this.token, () => false);
-  }
-
-  /** @param {AbortSignal} signal */
-  async #renewUntil(signal) {
-    const remainingMs = () => (signal.aborted ? 0 : this.#deadline - now());
-    // Short work needs no renewal, which would take a second connection.
-    await pause(Math.min(100, remainingMs() / 4), signal);
-    for (let failures = 0; remainingMs() > 0;) {
-      const sent = now();
-      try {
-        // A longer wait would leave less of the TTL for a restart of the sidecar, or for a blocked event loop.
-        const body = { id: this.#id, wait_ms: Math.floor(Math.min(this.ttlMs / 10, Math.max(remainingMs(), 0) / 3)) };
-        const grant = await this.#sidecar.request('locks/renew', body, this.ttlMs / 2, signal);
-        if (grant.token !== this.token) throw new QuorateError('invalid', 'the response to a renewal is not for this lock');
-        if (remainingMs() > 0) this.#deadline = Math.max(this.#deadline, sent + grant.valid_for_ms);
-        failures = 0;
-      } catch (error) {
-        if (hasCode(error, 'lock_lost')) return this.#lose(error.reason ?? 'unknown');
-        await this.#sidecar.backOff(error, failures++, signal);
-      }
-    }
+    [this.deadline, this.ttlMs] = [sent + grant.valid_for_ms, grant.ttl_ms];
+    this.#renewals.add(this, time);
   }
 
   /** Returns how long the sidecar still keeps others out, or 0 once the renewals have stopped. */
   #checkDeadline() {
-    if (this.stopped.aborted) return 0;
-    const remaining = this.#deadline - now();
-    if (remaining <= 0) this.#lose('expired');
+    if (this.#isStopped) return 0;
+    const remaining = this.deadline - now();
+    if (remaining <= 0) this.lose('expired');
     return Math.max(remaining, 0);
   }
 
-  #watchDeadline() {
+  /** Reports the loss exactly at a deadline that is near. */
+  watchDeadline() {
+    this.#cancelTimer();
     const remaining = this.#checkDeadline();
-    if (remaining > 0) this.#cancelTimer = after(Math.min(remaining, TIMER_MAX_MS), () => this.#watchDeadline());
+    if (remaining > 0) this.#cancelTimer = after(remaining, () => this.watchDeadline());
   }
 
   /** @param {string} reason */
-  #lose(reason) {
+  lose(reason) {
     // A loss after the work does not affect it. `end` has reported any earlier expiry.
     if (this.#hasOutlastedWork || (this.hasEnded && reason === 'expired')) return;
     this.interrupt(reason, `the lock was lost (${reason})`);
   }
 
-  /** @param {QuorateError} reason */
-  #stop(reason) {
+  #abortReason() {
+    return this.loss ?? (this.#released ??= new QuorateError('released', `the lock ${this.path} was released`));
+  }
+
+  #stop() {
     this.#cancelTimer();
-    this.#renewals.abort(reason);
-    this.#work.abort(reason);
+    this.#renewals.remove(this);
+    this.#isStopped = true;
+    this.#stopped.resolve();
+    this.#work?.abort(this.#abortReason());
   }
 }
 

@@ -6,6 +6,7 @@
 'use strict';
 
 const { createHash } = require('node:crypto');
+const { Operations, Renewals } = require('./channel.js');
 const { PromiseContext } = require('./context.js');
 const { LockError } = require('./errors.js');
 const { isInterruption } = require('./interruption.js');
@@ -26,6 +27,7 @@ const NESTED_WAIT_MS = 3000;
 
 class Locks {
   #sidecar;
+  #transport;
   /** @type {PromiseContext<Lease[]>} The locks whose callbacks enclose the caller. */
   #enclosing = new PromiseContext();
   /** @type {Set<Promise<unknown>>} */
@@ -42,6 +44,7 @@ class Locks {
   /** @param {Sidecar} sidecar */
   constructor(sidecar) {
     this.#sidecar = sidecar;
+    this.#transport = { sidecar, operations: new Operations(sidecar), renewals: new Renewals(sidecar) };
   }
 
   /**
@@ -87,7 +90,7 @@ class Locks {
    */
   async #call(target, work, { waitMs, releaseDelayMs, signal }, enclosing) {
     const { path } = target;
-    const lease = new Lease(this.#sidecar, target);
+    const lease = new Lease(this.#transport, target);
     // A nested call is part of work that has started. A leader's work runs until it is interrupted.
     const stopsWaiting = enclosing.length > 0 && target.kind === 'lock' ? this.#interrupting : this.#closing;
 
@@ -98,7 +101,7 @@ class Locks {
       }
     };
     const subscriptions = [
-      after(NESTED_WAIT_MS, failIfNested),
+      after(enclosing.length > 0 ? NESTED_WAIT_MS : Infinity, failIfNested),
       onAbort(signal, () => waiting.abort(signal?.reason)),
       onAbort(stopsWaiting.signal, () => waiting.abort(new LockError('unavailable', path, 'the client is closed', { reason: 'aborted' }))),
       ...onLoss(enclosing, (loss) => waiting.abort(loss)),
@@ -115,7 +118,6 @@ class Locks {
       for (const unsubscribe of subscriptions) unsubscribe();
     }
 
-    const renewals = lease.renew();
     const interruptions = [
       onAbort(target.kind === 'election' ? this.#closing.signal : undefined, () => lease.resign('the client was closed')),
       onAbort(this.#interrupting.signal, () => lease.interrupt('aborted', 'the client was closed')),
@@ -135,11 +137,11 @@ class Locks {
       if (isInterrupted) for (const kept of [lease, ...enclosing]) kept.keepFor(releaseDelayMs);
       // An enclosing call then waits for the delay instead of this one, so that the delays of several locks overlap.
       const isCovered = isInterrupted && enclosing.some((outer) => !outer.hasEnded);
-      await Promise.all([renewals, this.#releaseAfterWork(lease, isCovered)]);
+      await this.#releaseAfterWork(lease, isCovered);
     });
-    await pause(Infinity, lease.stopped);
+    await lease.stopped;
     for (const unsubscribe of interruptions) unsubscribe();
-    await pause(STOP_WAIT_MS, rejectedAsInterrupted);
+    if (!lease.hasEnded) await pause(STOP_WAIT_MS, rejectedAsInterrupted);
     const hasStopped = lease.hasEnded;
     if (hasStopped) await finished;
     else this.#sidecar.warn('overrun', `the work under ${path} continues without its lock; pass lock.signal to what it awaits`);
@@ -199,10 +201,11 @@ function lockPath(name, ...keys) {
  */
 function handle(lease) {
   return {
-    path: lease.path, token: lease.token, ttlMs: lease.ttlMs, signal: lease.signal,
+    path: lease.path, token: lease.token, ttlMs: lease.ttlMs,
+    get signal() { return lease.signal; },
     get held() { return lease.held; },
     get remainingMs() { return lease.remainingMs(); },
-    check: () => lease.signal.throwIfAborted(),
+    check: () => lease.check(),
   };
 }
 

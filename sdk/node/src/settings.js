@@ -18,8 +18,10 @@ class Settings extends View {
   static source = {
     route: 'config',
     field: 'settings',
+    key: 'key',
     isAtomic: true,
-    parse: (/** @type {Setting[]} */ items) => new Map(items.map((item) => [JSON.stringify(parts(item.key)), item])),
+    parse: (/** @type {Setting} */ item) => [JSON.stringify(parts(item.key)), item],
+    combine: (/** @type {[string, Setting][]} */ items) => new Map(items),
   };
 
   /** @type {string | undefined} */
@@ -37,12 +39,11 @@ class Settings extends View {
 
   /**
    * Keeps the settings of each context until a new, empty ensemble has any there, so that the fallbacks do not return.
-   * Sidecars before 0.10.0 report neither contexts nor their ensemble.
    * @protected
    * @param {Map<string, Setting>} state
-   * @param {{ ensemble_id?: string, contexts?: { path: string, empty: boolean }[] }} page
+   * @param {{ ensemble_id: string, contexts: { path: string, empty: boolean }[] }} page
    */
-  merge(state, { ensemble_id: ensembleId, contexts = [] }) {
+  merge(state, { ensemble_id: ensembleId, contexts }) {
     const empty = contexts.filter((context) => context.empty).map((context) => context.path);
     if (ensembleId === this.#ensembleId) {
       this.#awaited = empty.filter((path) => this.#awaited.includes(path));
@@ -52,7 +53,7 @@ class Settings extends View {
     }
     this.#ensembleId = ensembleId;
     const rank = (/** @type {Setting} */ { from }) => contexts.findIndex(({ path }) => from.startsWith(`${path}/`));
-    const lost = [...this.state].filter(([, old]) => this.#awaited.some((path) => old.from.startsWith(`${path}/`)));
+    const lost = [...(this.#awaited.length > 0 ? this.state : [])].filter(([, old]) => this.#awaited.some((path) => old.from.startsWith(`${path}/`)));
     const kept = lost.filter(([key, old]) => {
       const current = state.get(key);
       return !current || rank(old) < rank(current);

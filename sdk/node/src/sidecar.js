@@ -5,18 +5,17 @@
 const { readFileSync } = require('node:fs');
 const http = require('node:http');
 const https = require('node:https');
+const { clearTimeout, setTimeout } = require('node:timers');
 const { createSecureContext } = require('node:tls');
 const { Addresses } = require('./addresses.js');
 const { callLater } = require('./callbacks.js');
 const { QuorateError, hasCode, messageOf } = require('./errors.js');
 const { rejectMisspellings } = require('./spelling.js');
-const { after, now, onAbort, pause } = require('./waiting.js');
+const { now, onAbort, pause } = require('./waiting.js');
 
 /** @import { ClientOptions } from '../index.js' */
 
 const WARNING_INTERVAL_MS = 10_000;
-/** How many acquisitions connect at a time. The TLS handshakes of a larger burst would keep the event loop from renewals. */
-const LANES = 8;
 /** `autoSelectFamily` skips a silent address of a host name, also within one family. An application can turn its default off. */
 const AGENT_OPTIONS = { keepAlive: true, autoSelectFamily: true };
 
@@ -29,8 +28,6 @@ class Sidecar {
   #onWarning;
   /** @type {Map<string, number>} */
   #warnedAt = new Map();
-  /** @type {Promise<unknown>[]} Each resolves when its acquisitions have been sent. */
-  #lanes = Array(LANES).fill(Promise.resolve());
 
   /** @param {ClientOptions} options */
   constructor(options) {
@@ -67,59 +64,66 @@ class Sidecar {
    * @param {object | undefined} body
    * @param {number} timeoutMs
    * @param {AbortSignal} signal
+   * @param {{ isShared?: boolean, isRenewal?: boolean }} [kind] a shared request does not keep the process alive
    * @returns {Promise<any>}
    */
-  async request(route, body, timeoutMs, signal) {
+  async request(route, body, timeoutMs, signal, { isShared = false, isRenewal = false } = {}) {
     const payload = body && JSON.stringify(body);
     /** @type {http.ClientRequest | undefined} */
     let request;
     let isUnverified = false;
-    let status, text = '', leaveLane = () => {};
-    const stop = new AbortController();
-    const cancel = after(timeoutMs, () => stop.abort(`timed out after ${Math.round(timeoutMs)} ms`));
-    const unsubscribe = onAbort(signal, () => stop.abort(signal.reason));
+    let status, text = '';
+    const stop = (/** @type {unknown} */ reason) => request?.destroy(new Error(messageOf(reason)));
+    const timer = setTimeout(() => stop(`timed out after ${Math.round(timeoutMs)} ms`), timeoutMs).unref();
+    const unsubscribe = onAbort(signal, () => stop(signal.reason));
     try {
-      if (route === 'locks/acquire') {
-        const [turn, sent] = [this.#lanes.shift(), new Promise((resolve) => leaveLane = () => resolve(undefined))];
-        this.#lanes.push(sent.then(() => turn));
-        await new Promise((resolve) => (turn?.then(resolve), stop.signal.onabort = resolve));
-      }
-      stop.signal.throwIfAborted();
+      signal.throwIfAborted();
       const authorization = this.#authorization();
       const headers = { 'content-type': 'application/json', ...(authorization && { authorization }) };
       const protocol = this.#agent instanceof https.Agent ? https : http;
       const acceptsKnown = () => {
         if (protocol === https) return true;
         // Without TLS, nothing rejects another server at an outdated address. It gets only a renewal, which it cannot grant.
-        if (!request || route !== 'locks/renew') return false;
+        if (!request || !isRenewal) return false;
         request.shouldKeepAlive = false;
         isUnverified = true;
         return true;
       };
-      const lookup = this.#addresses.lookup(acceptsKnown, () => request?.socket?.connecting && stop.abort('its address has changed'));
+      const lookup = this.#addresses.lookup(acceptsKnown, () => request?.socket?.connecting && stop('its address has changed'));
       request = protocol.request(new URL(route, this.#base), { method: body ? 'POST' : 'GET', headers, agent: this.#agent, lookup });
-      stop.signal.onabort = () => request?.destroy(new Error(messageOf(stop.signal.reason)));
-      request.on('finish', leaveLane);
+      if (isShared) request.on('socket', (socket) => socket.unref());
       /** @type {http.IncomingMessage} */
-      const response = await new Promise((resolve, reject) => request?.on('response', resolve).on('error', reject).end(payload));
-      for await (const chunk of response.setEncoding('utf8')) text += chunk;
+      const response = await new Promise((resolve, reject) => {
+        request?.on('error', reject).on('response', (incoming) => {
+          incoming.setEncoding('utf8').on('data', (chunk) => text += chunk).on('error', reject).on('end', () => resolve(incoming));
+        }).end(payload);
+      });
       status = Number(response.statusCode);
     } catch (cause) {
-      const code = !request || Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown';
-      const isLocal = ['127.0.0.1', '[::1]', 'localhost'].includes(this.#base.hostname);
-      const hint = isLocal && code === 'unreachable' ? '; for development, start a local ensemble with `quorate dev`' : '';
-      throw new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}${hint}`, { cause });
+      throw this.noResponse(route, cause, !request || Reflect.get(Object(cause), 'code') === 'ECONNREFUSED' ? 'unreachable' : 'outcome_unknown');
     } finally {
-      leaveLane();
-      cancel();
+      clearTimeout(timer);
       unsubscribe();
     }
-    try {
-      return this.#parse(status, text);
-    } catch (error) {
-      if (!isUnverified || !hasCode(error, 'lock_lost') || error.reason !== 'unknown') throw error;
-      throw new QuorateError('unreachable', `the server at the last known address of ${this.#base.origin} does not know this lock`);
-    }
+    const reply = this.#parse(status, text);
+    // Another sidecar at a last known address does not know the locks either.
+    if (isUnverified) reply.failed = reply.failed.filter((/** @type {any} */ { error }) => error.reason !== 'unknown');
+    return reply;
+  }
+
+  /**
+   * @param {string} route
+   * @param {unknown} cause
+   * @param {'unreachable' | 'outcome_unknown'} code
+   */
+  noResponse(route, cause, code) {
+    const isLocal = ['127.0.0.1', '[::1]', 'localhost'].includes(this.#base.hostname);
+    const hint = isLocal && code === 'unreachable' ? '; for development, start a local ensemble with `quorate dev`' : '';
+    return new QuorateError(code, `no response to ${route.split('?')[0]} from ${this.#base.origin}: ${messageOf(cause)}${hint}`, { cause });
+  }
+
+  tooOld() {
+    return new QuorateError('invalid', `the server at ${this.#base.origin} is not a sidecar of version 0.10.0 or later; upgrade the sidecar first`);
   }
 
   /**
@@ -152,15 +156,24 @@ class Sidecar {
   }
 
   /**
-   * Waits before a retry. The pauses stay short, because a lock must be renewed soon after its sidecar has restarted.
+   * Waits before a retry.
    * @param {unknown} error
    * @param {number} failures
    * @param {AbortSignal} signal
    */
   async backOff(error, failures, signal) {
+    if (!signal.aborted) await pause(this.retryDelayMs(error, failures), signal);
+  }
+
+  /**
+   * Reports a failure, and returns the pause. It stays short, because a lock must be renewed soon after its sidecar has restarted.
+   * @param {unknown} error
+   * @param {number} failures
+   */
+  retryDelayMs(error, failures) {
     // A single failure is ordinary, for example on a connection that the sidecar has closed.
-    if (failures > 0 && !signal.aborted) this.warn(error instanceof QuorateError ? error.code : 'retry', `retrying: ${messageOf(error)}`);
-    await pause(Math.min(50 * 2 ** failures, hasCode(error, 'limit', 'forbidden') ? 1000 : 250) * (1 - Math.random() / 2), signal);
+    if (failures > 0) this.warn(error instanceof QuorateError ? error.code : 'retry', `retrying: ${messageOf(error)}`);
+    return Math.min(50 * 2 ** failures, hasCode(error, 'limit', 'forbidden') ? 1000 : 250) * (1 - Math.random() / 2);
   }
 
   /**

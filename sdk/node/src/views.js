@@ -13,6 +13,19 @@ const { pause } = require('./waiting.js');
 
 const POLL_WAIT_MS = 20_000;
 const RESPONSE_MS = 10_000;
+/** The pause after more than a single change, which limits the processor time that constant changes can take from renewals. */
+const BUSY_PAUSE_MS = 50;
+
+/**
+ * @template State
+ * @typedef {object} Source
+ * @property {string} route
+ * @property {string} field
+ * @property {string} [key] the field by which the items are sorted, if the route can return only the changes
+ * @property {boolean} [isAtomic] whether all pages must belong to the same state, which a large service may never keep for long enough
+ * @property {(item: any) => any} [parse]
+ * @property {(items: any[]) => State} combine
+ */
 
 /** @template State */
 class View {
@@ -22,16 +35,19 @@ class View {
   #onClose = () => {};
   #state;
   #isStale = true;
-  /** @type {number | undefined} */
-  #index;
+  /** @type {{ index: number, since?: string } | undefined} */
+  #position;
+  /** @type {string[]} */
+  #keys = [];
+  /** @type {any[]} */
+  #items = [];
   /** @type {Set<() => void>} */
   #listeners = new Set();
   #stop = new AbortController();
 
   /**
-   * With `isAtomic`, all pages must belong to the same state, which a large service may never keep for long enough.
    * @param {Sidecar} sidecar
-   * @param {{ route: string, field: string, isAtomic?: boolean, parse: (items: any[]) => State }} source
+   * @param {Source<State>} source
    * @param {Record<string, string | undefined>} query
    */
   constructor(sidecar, source, query) {
@@ -39,7 +55,7 @@ class View {
     this.#sidecar = sidecar;
     this.#source = source;
     this.#query = query;
-    this.#state = source.parse([]);
+    this.#state = source.combine([]);
   }
 
   get stale() {
@@ -103,37 +119,60 @@ class View {
     const { signal } = this.#stop;
     for (let failures = 0; !signal.aborted;) {
       try {
-        await this.#refresh();
+        const page = await this.#refresh();
         failures = 0;
-        // Limits the processor time that constant changes can take from renewals.
-        await pause(50, signal);
+        if (!page.removed || page[this.#source.field].length + page.removed.length > 1) await pause(BUSY_PAUSE_MS, signal);
       } catch (error) {
         // An index means nothing to a restarted sidecar.
-        [this.#index, this.#isStale] = [undefined, true];
+        [this.#position, this.#isStale] = [undefined, true];
         await this.#sidecar.backOff(error, failures++, signal);
       }
     }
   }
 
+  /** Returns the first page. */
   async #refresh() {
-    const { field, isAtomic, parse } = this.#source;
-    let first = await this.#read(this.#index === undefined ? {} : { index: this.#index, wait_ms: this.#isStale ? 1000 : POLL_WAIT_MS });
-    if (first.index !== this.#index) {
-      let [page, items] = [first, first[field]];
-      while (page.next) {
-        page = await this.#read({ after: page.next });
-        if (isAtomic && page.index !== first.index) [first, items] = [page = await this.#read({}), []];
-        items = items.concat(page[field]);
-      }
-      const state = this.merge(parse(items), first);
-      if (!isDeepStrictEqual(state, this.#state)) for (const listener of this.#listeners) this.#notify(listener);
+    const { field, key, isAtomic, combine } = this.#source;
+    let first = await this.#read(this.#position ? { ...this.#position, wait_ms: this.#isStale ? 1000 : POLL_WAIT_MS } : {});
+    if (key && !first.cursor) throw this.#sidecar.tooOld();
+    let [page, items] = [first, first[field]];
+    while (page.next) {
+      page = await this.#read({ after: page.next });
+      if (isAtomic && page.index !== first.index) [first, items] = [page = await this.#read({}), []];
+      items = items.concat(page[field]);
+    }
+    if (!first.removed || first.index !== this.#position?.index) {
+      this.#apply(items, first.removed);
+      const state = this.merge(combine(this.#items), first);
+      const isChanged = this.#listeners.size > 0 && !isDeepStrictEqual(state, this.#state);
+      if (isChanged) for (const listener of this.#listeners) this.#notify(listener);
       this.#state = state;
     }
     // If a later page was newer, the next request returns immediately.
-    [this.#index, this.#isStale] = [first.index, first.stale_ms > 0];
+    [this.#position, this.#isStale] = [{ index: first.index, since: first.cursor }, first.stale_ms > 0];
+    return first;
   }
 
-  /** @param {{ index?: number, wait_ms?: number, after?: string }} parameters */
+  /**
+   * Replaces all items, or only the changed ones.
+   * @param {any[]} items
+   * @param {string[] | undefined} removed
+   */
+  #apply(items, removed) {
+    const { key = '', parse = (/** @type {unknown} */ item) => item } = this.#source;
+    if (!removed) {
+      [this.#keys, this.#items] = [items.map((item) => item[key]), items.map(parse)];
+      return;
+    }
+    for (const [name, item] of [...items.map((one) => [one[key], one]), ...removed.map((one) => [one])]) {
+      const at = insertionPoint(this.#keys, name);
+      const count = this.#keys[at] === name ? 1 : 0;
+      this.#keys.splice(at, count, ...(item ? [name] : []));
+      this.#items.splice(at, count, ...(item ? [parse(item)] : []));
+    }
+  }
+
+  /** @param {{ index?: number, since?: string, wait_ms?: number, after?: string }} parameters */
   #read(parameters) {
     const given = Object.entries({ ...this.#query, ...parameters }).filter(([, value]) => value !== undefined);
     const query = new URLSearchParams(Object.fromEntries(given.map(([name, value]) => [name, String(value)])));
@@ -143,7 +182,7 @@ class View {
 
 /** @extends {View<readonly api.Instance[]>} */
 class Service extends View {
-  static source = { route: 'instances', field: 'instances', parse: (/** @type {api.Instance[]} */ items) => Object.freeze(items) };
+  static source = { route: 'instances', field: 'instances', key: 'id', combine: (/** @type {api.Instance[]} */ items) => Object.freeze([...items]) };
 
   get instances() {
     return this.state;
@@ -163,7 +202,7 @@ class Election extends View {
     route: 'locks',
     field: 'locks',
     /** @param {{ queue: (api.Leader & { holds: boolean })[] }[]} locks */
-    parse(locks) {
+    combine(locks) {
       const entry = locks[0]?.queue.find(({ holds }) => holds);
       return entry && { token: exact(entry.token), name: entry.name, address: entry.address, host: entry.host, pid: entry.pid };
     },
@@ -172,6 +211,21 @@ class Election extends View {
   get leader() {
     return this.state;
   }
+}
+
+/**
+ * Searches sorted keys. They are names of nodes, which have no surrogates, so their order is the same as in UTF-8.
+ * @param {string[]} keys
+ * @param {string} key
+ */
+function insertionPoint(keys, key) {
+  let [low, high] = [0, keys.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (keys[middle] < key) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }
 
 exports.View = View;

@@ -129,8 +129,8 @@ test('a burst of acquisitions makes few TLS handshakes at a time, and can be can
   const [client, caller] = [connect(t, { address: `https://127.0.0.1:${port}` }), new AbortController()];
   for (let key = 0; key < 8; key++) client.lock('burst', key, () => {}, PATIENT).catch(() => {});
   const later = Array.from({ length: 40 }, (_, key) => client.lock('later', key, () => {}, { ...PATIENT, signal: caller.signal }));
-  await until('the first ones connect', () => sockets.length >= 8);
+  await until('the first ones connect', () => sockets.length >= 1);
   caller.abort();
   await Promise.all(later.map((result) => assert.rejects(result, { name: 'AbortError' })));
-  assert.equal(sockets.length, 8);
+  assert.ok(sockets.length <= 2);
 });

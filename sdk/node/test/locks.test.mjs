@@ -219,14 +219,65 @@ test('aborted waiters leave the queue and remove their listeners', async (t) => 
 
 test('requests whose responses are lost are repeated with the same id', async (t) => {
   const seen = new Set(), tokens = new Set();
-  const client = connect(t, await proxy(t, (route, body) => {
-    tokens.add(JSON.parse(body).token ?? 'none');
-    return seen.has(route) ? body : void seen.add(route);
+  const client = connect(t, await proxy(t, (_, body) => {
+    const reply = JSON.parse(body);
+    const kind = ['acquired', 'renewed', 'released'].find((list) => reply[list].length > 0);
+    if (!kind) return body;
+    tokens.add(reply[kind][0].token ?? 'none');
+    return seen.has(kind) ? body : void seen.add(kind);
   }));
   const { lock, finish } = await hold(client, 'replies', { ttlMs: 10_000 });
   await until('a renewal is lost', () => seen.size === 2);
   await finish();
   assert.deepEqual([seen.size, [...tokens]], [3, [lock.token, 'none']]);
+});
+
+test('no result is missed when the responses of many locks are lost', { timeout: 35_000 }, async (t) => {
+  let responses = 0;
+  const client = connect(t, await proxy(t, (_, body) => (responses++ % 5 === 0 ? undefined : body)));
+  const holders = new Set();
+  await Promise.all(Array.from({ length: 45 }, (_, i) => client.lock('lossy', i % 3, async () => {
+    assert.ok(!holders.has(i % 3));
+    holders.add(i % 3);
+    await sleep(2);
+    holders.delete(i % 3);
+  }, PATIENT)));
+  for (const key of [0, 1, 2]) await member.queueHas(`/locks/lossy/${key}`, 0);
+});
+
+test('an invalid request fails only its own lock', async (t) => {
+  const client = connect(t, member);
+  const names = ['/a//b', 'valid/a', `/${'a'.repeat(70_000)}`, 'valid/b', '/\ud83d', 'valid/c'];
+  const results = await Promise.all(names.map((name) => client.lock(name, () => 'ran', PATIENT).catch((error) => error.kind)));
+  assert.deepEqual(results, ['rejected', 'ran', 'rejected', 'ran', 'rejected', 'ran']);
+});
+
+test('a waiter is granted after a pause that outlasts its channel', async (t) => {
+  const { lock, finish } = await hold(connect(t, member), 'outlasted');
+  let generation = '';
+  const client = connect(t, await proxy(t, (_, body) => {
+    if (!generation) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2500);
+    generation = JSON.parse(body).generation;
+    return body;
+  }));
+  const waiter = client.lock('outlasted', () => 'ran', PATIENT);
+  await member.queueHas(lock.path, 2);
+  const first = await until('the wait of a request runs out', () => generation);
+  await until('the sidecar has dropped the channel', () => generation !== first);
+  await finish();
+  assert.equal(await waiter, 'ran');
+});
+
+test('an older sidecar is named', async (t) => {
+  const port = await freePort();
+  const old = createServer(({ method }, response) => {
+    if (method === 'GET') response.end(JSON.stringify({ index: 1, stale_ms: 0, instances: [], next: null }));
+    else response.writeHead(404).end(JSON.stringify({ code: 'not_found', error: 'unknown path' }));
+  }).listen(port, '127.0.0.1');
+  t.after(() => old.close());
+  const client = connect(t, { address: `127.0.0.1:${port}` });
+  await assert.rejects(client.lock('old', never), { kind: 'rejected', message: /upgrade the sidecar/ });
+  await assert.rejects(client.service('old'), /upgrade the sidecar/);
 });
 
 test('a request whose response is cut off is repeated, but one that another kind of server answers is not', async (t) => {

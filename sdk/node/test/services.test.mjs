@@ -276,3 +276,22 @@ test('another ensemble with settings replaces those of every context', async (t)
   await member.start();
   await until('the other ensemble applies', () => settings.get('db', '') === 'good' && !settings.stale);
 });
+
+test('views apply single changes in order', async (t) => {
+  const client = connect(t, member);
+  const register = (/** @type {string} */ id) => member.api('services/register', {
+    service: 'changes', id, address: '127.0.0.1', port: 80, checks: [{ ttl_ms: 600_000 }],
+  });
+  await register('b');
+  await member.api('config', { application: 'changes', changes: [{ key: 'kept', value: '1' }, { key: 'gone', value: '2' }] });
+  const [service, settings] = await Promise.all([client.service('changes'), client.settings('changes')]);
+  const [first] = service.instances;
+  for (const id of 'dac') await register(id);
+  await member.api('services/deregister', { service: 'changes', id: 'c' });
+  await member.api('config', { application: 'changes', changes: [{ key: 'gone', value: null }, { key: 'added', value: '${kept}' }] });
+  await register('e');
+  await until('both have followed', () => service.instances.map(({ id }) => id).join('') === 'abde' && settings.has('added'));
+  // A whole list would have replaced it.
+  assert.equal(service.instances[1], first);
+  assert.deepEqual([settings.get('kept'), settings.get('added'), settings.has('gone')], ['1', '1', false]);
+});

@@ -96,10 +96,9 @@ def test_another_sidecar_at_a_known_address_cannot_revoke_a_lock(own_sidecar: Si
     resolve_to([port_of(own_sidecar)], monkeypatch)
 
     async def renew_before_and_after_dns_fails() -> None:
-        for code in "lock_lost", "unreachable":
-            with pytest.raises(QuorateError) as raised:
-                await sidecar.request("locks/renew", 20, {"id": "held-elsewhere"})
-            assert raised.value.code == code
+        for losses in ["held-elsewhere"], []:
+            reply = await sidecar.request("locks/batch", 20, {"channel": "c", "renew": ["held-elsewhere"]}, is_renewal=True)
+            assert [failure["id"] for failure in reply["failed"]] == losses
             monkeypatch.setattr(_http, "resolve", fail)
 
     asyncio.run(renew_before_and_after_dns_fails())

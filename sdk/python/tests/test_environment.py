@@ -146,7 +146,7 @@ def test_burst_of_acquisitions_starts_few_handshakes_at_once(tmp_path: Path, mon
         handshakes = ports.count(int(sidecar.address.rsplit(":", 1)[1]))
         sidecar.process.send_signal(signal.SIGCONT)
         await tasks
-        assert handshakes == 8
+        assert 1 <= handshakes <= 2
 
     monkeypatch.setattr(_http, "connect", recorded_connect)
     with Sidecar(tmp_path, "--tls-authority", "authority.pem") as sidecar:

@@ -9,9 +9,10 @@ import httpx
 import pytest
 from processes import Sidecar, eventually
 
-from quorate import Client, QuorateError
+from quorate import Client, LockRejectedError, QuorateError
 
-BODY = b'{"index": 1, "next": null, "stale_ms": 0, "settings": [{"key": "a", "value": "b"}]}'
+OLD_BODY = b'{"index": 1, "next": null, "stale_ms": 0, "settings": [{"key": "a", "value": "b"}]}'
+BODY = b'{"cursor": "c", "ensemble_id": "1", "contexts": [], ' + OLD_BODY[1:]
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKS = b"5;name=value\r\n%s\r\n%x\r\n%s\r\n0\r\n\r\n" % (BODY[:5], len(BODY) - 5, BODY[5:])
 
@@ -63,10 +64,18 @@ def test_intercepting_httpx_has_no_effect(client: Client, path: str, monkeypatch
         assert lock.held
 
 
+def test_older_sidecar_is_named() -> None:
+    unknown_path = b'HTTP/1.1 404 Not Found\r\n\r\n{"error": "unknown path", "code": "not_found"}'
+    with responding_once(unknown_path) as client, pytest.raises(LockRejectedError, match="upgrade the sidecar"), client.lock("a"):
+        pass
+    with responding_once(OK + b"\r\n" + OLD_BODY) as client, pytest.raises(QuorateError, match="upgrade the sidecar"):
+        client.settings("a").start()
+
+
 def test_waiter_keeps_its_position_when_it_repeats_its_request(
     client: Client, sidecar: Sidecar, path: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("quorate._lock.REPEAT_INTERVAL", 0.2)
+    monkeypatch.setattr("quorate._channel.WAIT_MS", 200)
     earlier = sidecar.post("locks/acquire", path=path, ttl_ms=40_000)
     queue: list[int] = []
 
@@ -79,4 +88,4 @@ def test_waiter_keeps_its_position_when_it_repeats_its_request(
     threading.Thread(target=release_after_repeats).start()
     with client.lock(path, wait=30) as lock:
         assert lock.token == queue[1]
-    assert "locks/acquire" not in caplog.text
+    assert "retrying" not in caplog.text

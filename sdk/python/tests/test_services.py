@@ -200,3 +200,22 @@ def test_another_ensemble_with_settings_replaces_those_of_every_context(own_side
         saved.rename(data)
         own_sidecar.start()
         eventually(lambda: settings.get("db", "") == "good" and not settings.stale)
+
+
+def test_views_apply_single_changes_in_order(client: Client, sidecar: Sidecar) -> None:
+    def register(id: str) -> None:
+        sidecar.post("services/register", service="changes", id=id, address="127.0.0.1", port=80, checks=[{"ttl_ms": 600_000}])
+
+    register("b")
+    sidecar.set("changes", {"kept": "1", "gone": "2"})
+    with client.service("changes") as service, client.settings("changes") as settings:
+        [first] = service.instances
+        for id in "dac":
+            register(id)
+        sidecar.post("services/deregister", service="changes", id="c")
+        sidecar.set("changes", {"gone": None, "added": "${kept}"})
+        register("e")
+        eventually(lambda: [instance.id for instance in service.instances] == list("abde") and "added" in settings)
+        # A whole list would have replaced it.
+        assert service.instances[1] is first
+        assert (settings.get("kept"), settings.get("added"), "gone" in settings) == ("1", "1", False)

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from types import EllipsisType
 from typing import Any
 
+from ._channel import Channels
 from ._lock import RELEASE_DELAY, Lease, Lock, node_name
 from ._registration import Registration
 from ._settings import Settings
@@ -36,8 +37,7 @@ class Client:
     The library sends all requests from one background thread, so a blocked event loop does not delay renewals. Many
     busy threads do, as does an extension that keeps the interpreter lock. Choose a longer `ttl` for such programs.
 
-    Each holder and waiter uses one connection. A burst of acquisitions opens eight connections at a time, so that
-    renewals get through, and those that are not sent in time fail as `unavailable`.
+    The locks of a client share their requests, on at most four connections, so create one client for the process.
 
     Under gevent, the background thread is a real thread, so blocking drivers do not delay renewals either. Waiting for
     a lock blocks only the calling greenlet. Trio is not supported.
@@ -59,8 +59,11 @@ class Client:
         name: str | None = None,
     ) -> None:
         self._sidecar = Sidecar(address, token, token_file, {"CA": tls_ca, "CERT": tls_cert, "KEY": tls_key})
+        self._channels = Channels(self._sidecar)
         self._name = name or variable("QUORATE_CLIENT_NAME")
         self._ttl = default_ttl()
+        self._host = socket.gethostname()
+        self._program = os.path.basename(sys.argv[0]) if sys.argv else ""
 
     def lock(
         self,
@@ -84,9 +87,9 @@ class Client:
         path = name if name.startswith("/") else f"/locks/{name}"
         if key is not ...:
             path = f"{path.removesuffix('/')}/{node_name(key)}"
-        program = os.path.basename(sys.argv[0]) if sys.argv else ""
         ttl = self._ttl if ttl is None else ttl
-        return Lock(Lease(self._sidecar, path, "lock", wait, ttl, holder(self._name or program or "python", None)), release_delay)
+        holder = self._holder(self._name or self._program or "python", None)
+        return Lock(Lease(self._channels, path, "lock", wait, ttl, holder), release_delay)
 
     def lead(
         self,
@@ -102,9 +105,9 @@ class Client:
 
         `ttl` and `release_delay` are as in `lock`.
         """
-        name = name or self._name or f"{socket.gethostname()}-{os.getpid()}"
+        name = name or self._name or f"{self._host}-{os.getpid()}"
         ttl = self._ttl if ttl is None else ttl
-        return Lock(Lease(self._sidecar, path, "election", wait, ttl, holder(name, address)), release_delay)
+        return Lock(Lease(self._channels, path, "election", wait, ttl, self._holder(name, address)), release_delay)
 
     def election(self, path: str, *, wait: float | None = 10) -> Election:
         """Returns a view of who leads the election at `path`."""
@@ -159,6 +162,9 @@ class Client:
         profile = profiles if isinstance(profiles, str) else ",".join(profiles)
         return Settings(self._sidecar, wait, {"at": application, "profile": profile or None})
 
+    def _holder(self, name: str, address: str | None) -> dict[str, Any]:
+        return {"name": name, "host": self._host or None, "pid": os.getpid(), "address": address}
+
 
 def default_ttl() -> float:
     value = variable("QUORATE_LOCK_TTL_MS") or "10000"
@@ -166,7 +172,3 @@ def default_ttl() -> float:
     if not re.fullmatch(r"0*[1-9][0-9]{0,14}", value):
         raise ValueError(f'invalid value "{value}" for QUORATE_LOCK_TTL_MS: expected a positive whole number of milliseconds')
     return int(value) / 1000
-
-
-def holder(name: str, address: str | None) -> dict[str, Any]:
-    return {"name": name, "host": socket.gethostname() or None, "pid": os.getpid(), "address": address}

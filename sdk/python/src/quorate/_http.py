@@ -16,8 +16,7 @@ from ._threads import Event, native
 
 IDLE_CONNECTIONS_MAX = 32
 IDLE_TIME_MAX = 60
-# How many requests per route connect at once. Renewals are exempt, so that a burst of TLS handshakes cannot starve them.
-HANDSHAKES_MAX = 8
+READ_BYTES = 32 << 10
 # How long one address of a host name may be silent before the next one is tried too.
 ATTEMPT_DELAY = 0.25
 # The head start of a lookup over the known addresses, so that an outdated address is not dialed while DNS is healthy.
@@ -25,21 +24,20 @@ LOOKUP_HEAD_START = 0.05
 
 
 class Pool:
-    """The idle connections to one address. Their total number has no limit, because waiters could exhaust it."""
+    """The idle connections to one address. Their total number has no limit, because views could exhaust it."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
         self._idle: list[Connection] = []
-        self._handshakes: dict[str, asyncio.Semaphore] = {}
         self._known: list[Any] = []
         self._lookup: asyncio.Task[list[Any]] | None = None
 
-    async def take(self, route: str, tls: Callable[[], ssl.SSLContext | None], timeout: float) -> Connection:
+    async def take(self, tls: Callable[[], ssl.SSLContext | None], timeout: float, is_renewal: bool) -> Connection:
         if connection := self._take_idle():
             return connection
         async with asyncio.timeout(timeout):
-            return await self._connect_in_turn(route, tls)
+            return await self._connect(tls(), is_renewal)
 
     def put(self, connection: Connection) -> None:
         if connection.is_reusable and len(self._idle) < IDLE_CONNECTIONS_MAX:
@@ -55,13 +53,7 @@ class Pool:
             connection.close()
         return None
 
-    async def _connect_in_turn(self, route: str, tls: Callable[[], ssl.SSLContext | None]) -> Connection:
-        if route == "locks/renew":
-            return await self._connect(tls(), is_renewal=True)
-        async with self._handshakes.setdefault(route, asyncio.Semaphore(HANDSHAKES_MAX)):
-            return self._take_idle() or await self._connect(tls())
-
-    async def _connect(self, tls: ssl.SSLContext | None, is_renewal: bool = False) -> Connection:
+    async def _connect(self, tls: ssl.SSLContext | None, is_renewal: bool) -> Connection:
         """Also dials the last known addresses if DNS is slow or fails.
 
         They may belong to another server by now. TLS rejects it. Without TLS, they get only a renewal, which no other server grants.
@@ -116,6 +108,8 @@ class Connection:
         self.is_single_use = False
         self._reader = reader
         self._writer = writer
+        # With its default of 256 KiB, asyncio maps and unmaps memory for each read.
+        writer.transport.max_size = READ_BYTES  # type: ignore[attr-defined]
         self._loop = asyncio.get_running_loop()
         self._reusable_until = self._loop.time() + IDLE_TIME_MAX
 
@@ -127,13 +121,15 @@ class Connection:
     async def exchange(self, request: bytes, timeout: float) -> tuple[int, bytes]:
         """Returns the status and the body of the response. After a failure or a cancellation, the connection is not reusable."""
         self._reusable_until = 0
+        timer = self._loop.call_later(timeout, lambda: self._reader.set_exception(TimeoutError()))
         try:
-            async with asyncio.timeout(timeout):
-                self._writer.write(request)
-                status, headers = await self._read_head()
-                body = await self._read_body(headers)
+            self._writer.write(request)
+            status, headers = await self._read_head()
+            body = await self._read_body(headers)
         except asyncio.IncompleteReadError:
             raise ConnectionError("the connection was closed") from None
+        finally:
+            timer.cancel()
         if headers.get(b"connection") != b"close":
             self._reusable_until = self._loop.time() + IDLE_TIME_MAX
         return status, body

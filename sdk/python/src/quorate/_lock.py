@@ -4,19 +4,21 @@ import asyncio
 import contextlib
 import contextvars
 import hashlib
-import logging
 import math
+import os
 import re
 import sys
 import threading
 import uuid
+import weakref
 from collections.abc import Callable
 from typing import Any
 
+from ._channel import Channels, Operations, Renewals
 from ._errors import LockBusyError, LockLostError, LockNestedError, LockRejectedError, LockUnavailableError, QuorateError
 from ._interruption import is_interruption
 from ._runtime import Job, log, now
-from ._sidecar import Sidecar, backoff
+from ._sidecar import backoff
 from ._threads import Event, call_soon
 
 # How long a lock is kept by default after a body that was interrupted.
@@ -29,10 +31,13 @@ TIMER_MAX = 0.25
 CLEANUP_WAIT = 1.0
 CANCEL_INTERVAL = 0.1
 CANCELLATIONS_PER_WARNING = 100
-# How often a waiter repeats its request, in case its connection has broken silently.
-REPEAT_INTERVAL = 60.0
+# Stands for a wait without a limit.
+WAIT_MAX = 1e9
+ESCAPED = re.compile(rb"[^A-Za-z0-9_-]")
 
 _enclosing: contextvars.ContextVar[tuple[Lock, ...]] = contextvars.ContextVar("quorate_locks", default=())
+# The locks of `async with` statements, which share one timer per event loop.
+_watched: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, set[Lock]] = weakref.WeakKeyDictionary()
 
 
 class Lock:
@@ -75,6 +80,7 @@ class Lock:
         self._task: asyncio.Task[Any] | None = None
         self._owner: object = None
         self._timer: asyncio.TimerHandle | None = None
+        self._peers: set[Lock] | None = None
         self._cancelling = 0
         self._cancellations = 0
         self._has_ended = False
@@ -158,7 +164,13 @@ class Lock:
             self._cancelling = task.cancelling()
         loop = asyncio.get_running_loop()
         self._lease.on_loss = lambda: call_soon(loop, self._watch)
-        loop.call_soon(self._watch)
+        if loop not in _watched:
+            _watched[loop] = set()
+            loop.call_later(TIMER_MAX, _check_deadlines, os.getpid(), context=contextvars.Context())
+        self._peers = _watched[loop]
+        self._peers.add(self)
+        if self.remaining <= TIMER_MAX:
+            loop.call_soon(self._watch)
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -203,10 +215,10 @@ class Lock:
             return
         if self._timer:
             self._timer.cancel()
-        if remaining := self.remaining:
-            self._timer = self._task.get_loop().call_later(min(remaining, TIMER_MAX), self._watch)
-        else:
+        if not (remaining := self.remaining):
             self._cancel_body()
+        elif remaining <= TIMER_MAX:
+            self._timer = self._task.get_loop().call_later(remaining, self._watch)
 
     def _cancel_body(self) -> None:
         """Repeats until the body ends, because code that catches `CancelledError` can absorb a cancellation."""
@@ -231,6 +243,10 @@ class Lock:
         self._has_ended = self._job.stops_at_exit = True
         if self._timer:
             self._timer.cancel()
+        if self._peers:
+            self._peers.discard(self)
+        # A cycle would have to wait for the garbage collector.
+        self._lease.on_loss = None
         return self._job
 
     def _enclosing_jobs(self) -> list[Job]:
@@ -266,76 +282,77 @@ class Lock:
         return LockLostError(message, self.path, reason)
 
 
+def _check_deadlines(pid: int) -> None:
+    loop = asyncio.get_running_loop()
+    if not _watched[loop]:
+        del _watched[loop]
+        return
+    loop.call_later(TIMER_MAX, _check_deadlines, pid)
+    # A forked child does not hold its parent's locks.
+    soon = now() + TIMER_MAX if os.getpid() == pid else math.inf
+    for lock in [lock for lock in _watched[loop].copy() if lock._lease.deadline <= soon]:
+        lock._watch()
+
+
 class Lease:
     """Acquires, renews and releases on the background thread. Any thread may call `remaining`."""
 
-    def __init__(self, sidecar: Sidecar, path: str, kind: str, wait: float | None, ttl: float, holder: dict[str, Any]) -> None:
+    _operations: Operations
+    _renewals: Renewals
+
+    def __init__(self, channels: Channels, path: str, kind: str, wait: float | None, ttl: float, holder: dict[str, Any]) -> None:
         if not 0 < ttl < math.inf or not (wait is None or wait >= 0):
             raise ValueError(f"invalid ttl={ttl} or wait={wait} for {path}: expected a positive number of seconds")
         self.path, self.ttl, self.token = path, ttl, 0
         self.lost_reason: str | None = None
         self.has_outlasted_work = False
         self.lost = Event()
-        self.on_loss: Callable[[], None] = lambda: None
-        self._sidecar, self._wait = sidecar, math.inf if wait is None else wait
+        self.on_loss: Callable[[], None] | None = None
+        self._channels, self._sidecar = channels, channels.sidecar
+        self._wait = math.inf if wait is None else wait
         self._request = {"path": path, "kind": kind, "ttl_ms": math.ceil(ttl * 1000), "holder": holder}
-        self._id, self._deadline = "", 0.0
+        self.id = ""
+        self.deadline = self.renew_at = self.leeway = 0.0
+        self._work_ended_at = math.inf
         self._may_be_queued = False
 
     def remaining(self) -> float:
         # The token is read first, because the grant can arrive in between.
-        is_granted, remaining = self.token, self._deadline - now()
+        is_granted, remaining = self.token, self.deadline - now()
         if remaining <= 0 and is_granted:
-            self._lose("expired")
+            self.lose("expired")
         return 0 if self.lost_reason else max(remaining, 0)
 
     async def hold(self, job: Job) -> None:
+        self._operations, self._renewals = self._channels.current()
         await self._acquire()
-        job.set_ready()
+        self._renewals.add(self)
         try:
-            await self._renew()
-        except Exception as error:
-            log(f"failed to renew {self.path}", logging.ERROR, error)
-            self._lose("unknown")
-        # The work may not have stopped yet, so the release waits for the end of the body.
-        await asyncio.Future()
+            job.set_ready()
+            # Even after a loss, the work may not have stopped yet, so the release waits for the end of the body.
+            await asyncio.Future()
+        finally:
+            self._renewals.remove(self)
 
-    async def _renew(self) -> None:
-        # Short work needs no renewal, and abandoning a request would close its connection.
-        await asyncio.sleep(min(0.1, self.remaining() / 4))
-        pauses, has_failed = backoff(), False
-        while remaining := self.remaining():
-            # A longer wait would leave less of the TTL for an outage. The timeout leaves time for a retry on a new connection.
-            body = {"id": self._id, "wait_ms": 0 if has_failed else int(min(self.ttl / 10, remaining / 3) * 1000)}
-            sent, timeout = now(), max(remaining * 0.8, min(remaining, 1))
-            try:
-                grant, has_failed = await self._sidecar.request("locks/renew", timeout, body), False
-                if not isinstance(grant, dict) or grant.get("token") != self.token:
-                    raise QuorateError("the response to a renewal is not for this lock", "invalid")
-            except QuorateError as error:
-                has_failed = True
-                if error.code == "lock_lost":
-                    self._lose(error.reason or "unknown")
-                else:
-                    await self._sidecar.pause(error, pauses, self._deadline)
-                continue
+    def extend(self, grant: Any, sent: float) -> None:
+        if grant["token"] == self.token:
+            self.has_outlasted_work |= sent >= self._work_ended_at
             if self.remaining():
-                self._deadline, pauses = max(self._deadline, sent + grant["valid_for_ms"] / 1000), backoff()
+                self.deadline = max(self.deadline, sent + grant["valid_for_ms"] / 1000)
 
     async def confirm(self, job: Job) -> None:
         """Checks that the lock has outlasted the work, as an immediate release would.
 
         Without this proof, a loss that is reported during the release delay may have happened during the work.
         """
-        with contextlib.suppress(QuorateError):
-            grant = await self._sidecar.request("locks/renew", self.ttl / 2, {"id": self._id})
-            self.has_outlasted_work = isinstance(grant, dict) and grant.get("token") == self.token
+        self._work_ended_at = now()
+        self._renewals.renew_now(self)
 
     async def release(self) -> None:
         until, pauses, is_repeat = now() + self.ttl, backoff(), False
         while self._may_be_queued:
             try:
-                reply = await self._sidecar.request("locks/release", self.ttl / 2, {"id": self._id})
+                _, reply = await self._operations.call("release", self.id, self.id, self.ttl / 2)
             except QuorateError as error:
                 if now() >= until or not self._sidecar.is_temporary(error):
                     raise QuorateError(f"cannot release {self.path}, which is left to expire: {error}", error.code) from error
@@ -343,27 +360,23 @@ class Lease:
                 await self._sidecar.pause(error, pauses, until)
                 continue
             # Within the deadline, this is a loss that no renewal has reported yet, such as an eviction.
-            if not reply["held"] and not is_repeat and now() < self._deadline:
-                self._lose("unknown")
+            if not reply["held"] and not is_repeat and now() < self.deadline:
+                self.lose("unknown")
             return
 
     async def _acquire(self) -> None:
         until, give_up_at, pauses = now() + self._wait, now() + (self._wait or 3), backoff()
-        self._id = uuid.uuid4().hex
+        self.id = self._operations.new_id()
         while True:
-            timeout = min(max(give_up_at - now(), 0) + 2, REPEAT_INTERVAL)
             try:
-                return await self._request_grant(max(until - now(), 0), timeout)
+                return await self._request_grant(max(until - now(), 0), max(give_up_at - now(), 0) + 2)
             except QuorateError as error:
-                # A repeat keeps the position in the queue, whereas a `wait_ms` that runs out gives it up.
-                if timeout == REPEAT_INTERVAL and isinstance(error.__cause__, TimeoutError):
-                    continue
                 if error.code == "lock_busy" and now() >= until:
                     message = f"cannot acquire {self.path}: another holder still has it after {self._wait:g} s; retry, or wait longer"
                     raise LockBusyError(message, self.path) from None
                 message = str(error) if str(error).startswith("cannot acquire") else f"cannot acquire {self.path}: {error}"
                 if error.code == "lock_lost":
-                    self._id, self._may_be_queued = uuid.uuid4().hex, False
+                    self.id, self._may_be_queued = self._operations.new_id(), False
                 elif error.code != "lock_busy" and not self._sidecar.is_temporary(error):
                     raise LockRejectedError(message, self.path) from error
                 if now() >= give_up_at:
@@ -372,10 +385,10 @@ class Lease:
                 await self._sidecar.pause(error, pauses, give_up_at)
 
     async def _request_grant(self, wait: float, timeout: float) -> None:
-        sent, was_queued, self._may_be_queued = now(), self._may_be_queued, True
+        was_queued, self._may_be_queued = self._may_be_queued, True
         try:
-            body = {**self._request, "id": self._id, "wait_ms": math.ceil(min(wait, 600) * 1000)}
-            grant = await self._sidecar.request("locks/acquire", timeout, body)
+            body = {**self._request, "id": self.id, "wait_ms": math.ceil(min(wait, WAIT_MAX) * 1000)}
+            sent, grant = await self._operations.call("acquire", self.id, body, timeout)
         except QuorateError as error:
             # A request that waits can also fail with 401, when its token is revoked.
             self._may_be_queued = error.code in ("outcome_unknown", "unauthenticated") or (was_queued and error.code != "lock_busy")
@@ -387,13 +400,14 @@ class Lease:
         if ttl < self.ttl:
             self._sidecar.warn("ttl", f"the sidecar shortened the TTL of {self.path} from {self.ttl:g} s to {ttl:g} s")
         # The token comes last, because `remaining` takes it as the start of the lease.
-        self._deadline, self.ttl, self.token = deadline, ttl, grant["token"]
+        self.deadline, self.ttl, self.token = deadline, ttl, grant["token"]
 
-    def _lose(self, reason: str) -> None:
+    def lose(self, reason: str) -> None:
         if not self.lost_reason:
             self.lost_reason = reason
             self.lost.set()
-            self.on_loss()
+            if on_loss := self.on_loss:
+                on_loss()
 
 
 async def stop_after_delay(job: Job, wait: float) -> None:
@@ -425,4 +439,4 @@ def node_name(key: str | int | uuid.UUID) -> str:
     data = (key if isinstance(key, str) else str(int(key) if isinstance(key, int) else key)).encode()
     if len(data) > 255:
         return f"%sha256-{hashlib.sha256(data).hexdigest()}"
-    return re.sub(rb"[^A-Za-z0-9_-]", lambda byte: b"%%%02X" % ord(byte[0]), data).decode() or "%"
+    return ESCAPED.sub(lambda byte: b"%%%02X" % ord(byte[0]), data).decode() or "%"

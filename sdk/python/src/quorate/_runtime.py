@@ -6,6 +6,7 @@ they wait for a result, and neither can delay a renewal by blocking its own thre
 
 import asyncio
 import atexit
+import collections
 import contextlib
 import contextvars
 import logging
@@ -18,10 +19,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ._http import Pool
-from ._threads import Event, native, unpatched
+from ._threads import BatchingLoop, Event, native, unpatched
 
 # How long a deregistration is retried, and how long the process waits for it and for releases when it exits.
 STOP_WAIT = 5.0
+# How long new work may wait for an expected response, in order to share the next request and its commit.
+HOLD_BACK_MAX = 0.01
 
 
 def now() -> float:
@@ -60,7 +63,7 @@ else:
         _EVENT_WRITE = _select.POLLOUT
 
 
-class BackgroundLoop(asyncio.SelectorEventLoop):
+class BackgroundLoop(BatchingLoop):
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         log(context["message"], logging.ERROR, context.get("exception"))
 
@@ -72,7 +75,41 @@ class Runtime:
         self.loop = BackgroundLoop(Selector())
         self.jobs: set[Job] = set()
         self.pools: dict[object, Pool] = {}
+        self._inbox: collections.deque[Callable[[], None]] = collections.deque()
+        self._held_back: asyncio.TimerHandle | None = None
+        # Jobs outlive the caller's context, such as the span of a request.
+        self._context = contextvars.Context()
         native.start_new_thread(self.loop.run_forever, ())
+
+    def submit(self, callback: Callable[[], None]) -> None:
+        """Runs a callback on the background thread. Any thread may call this."""
+        self._inbox.append(callback)
+        if not self._held_back:
+            self.loop.call_soon_threadsafe(self._drain, context=self._context)
+
+    @property
+    def is_holding_back(self) -> bool:
+        return bool(self._held_back)
+
+    def hold_back(self) -> None:
+        """Leaves the thread asleep until `resume`. Waking it for each caller would cost more than the work itself."""
+        if len(self.jobs) > 1 and not self._held_back:
+            self._held_back = self.loop.call_later(HOLD_BACK_MAX, self.resume)
+
+    def resume(self) -> None:
+        if self._held_back:
+            self._held_back.cancel()
+            self._drain()
+            # By then, the jobs that have just been stopped have begun their cleanup.
+            self.loop.call_soon(self._stop_holding_back)
+
+    def _stop_holding_back(self) -> None:
+        self._held_back = None
+        self._drain()
+
+    def _drain(self) -> None:
+        while self._inbox:
+            self._inbox.popleft()()
 
 
 # By process ID, because servers that fork in C, such as uWSGI, can skip Python's fork hooks.
@@ -125,8 +162,7 @@ class Job:
 
     def start(self) -> None:
         self._runtime.jobs.add(self)
-        # The job outlives the caller's context, such as the span of a request.
-        self._runtime.loop.call_soon_threadsafe(self._create_task, context=contextvars.Context())
+        self._runtime.submit(self._create_task)
 
     def set_ready(self, error: Exception | None = None) -> None:
         if not self.ready.is_set:
@@ -142,9 +178,9 @@ class Job:
         """Stops the job, which does not depend on the caller from here on, and waits up to `wait` for its cleanup."""
         if not self.is_inherited:
             self.is_stopped = True
-            self._runtime.loop.call_soon_threadsafe(self._cancel)
+            self._runtime.submit(self._cancel)
             # The garbage collector can close an application's generator on any thread, and this one must keep renewing.
-            if asyncio._get_running_loop() is not self._runtime.loop:
+            if wait and asyncio._get_running_loop() is not self._runtime.loop:
                 self.done.wait(wait)
 
     async def stop_async(self, wait: float) -> None:
@@ -153,7 +189,7 @@ class Job:
             await self.done.wait_async(wait)
 
     def _create_task(self) -> None:
-        self._task = self._runtime.loop.create_task(self._main())
+        self._task = self._runtime.loop.create_task(self._main(), eager_start=True)
 
     def _cancel(self) -> None:
         if (delay := self.runs_until - now()) > 0:

@@ -22,7 +22,7 @@ class Settings(View[dict[tuple[str, ...], Any]]):
     `get` and `get_raw`, an empty value counts as not set.
     """
 
-    _route, _field, _is_atomic = "config", "settings", True
+    _route, _field, _key, _is_atomic = "config", "settings", "key", True
     _ensemble_id: str | None = None
     # The paths of the contexts that have been empty since the ensemble was replaced.
     _awaited: frozenset[str] = frozenset()
@@ -80,26 +80,28 @@ class Settings(View[dict[tuple[str, ...], Any]]):
                 return above | {"value": None, "raw": None, "error": f"an ACL hides the settings below {above['key']}; grant read access"}
         return None
 
-    def _parse(self, items: list[Any]) -> dict[tuple[str, ...], Any]:
-        return {parts(item["key"]): item for item in items}
+    def _parse(self, item: Any) -> tuple[tuple[str, ...], Any]:
+        return parts(item["key"]), item
+
+    def _combine(self, items: list[tuple[tuple[str, ...], Any]]) -> dict[tuple[str, ...], Any]:
+        return dict(items)
 
     def _merge(self, state: dict[tuple[str, ...], Any], page: dict[str, Any]) -> dict[tuple[str, ...], Any]:
         """Keeps the settings of each context until a new, empty ensemble has any there, so that the defaults do not return."""
-        # Sidecars before 0.10.0 report neither contexts nor their ensemble.
-        contexts = page.get("contexts", [])
+        contexts = page["contexts"]
         empty = frozenset(context["path"] for context in contexts if context["empty"])
-        if page.get("ensemble_id") == self._ensemble_id:
+        if page["ensemble_id"] == self._ensemble_id:
             self._awaited &= empty
         else:
             # An ensemble that starts with any settings was restored, and applies as a whole.
             self._awaited = empty if len(empty) == len(contexts) else frozenset()
-        self._ensemble_id = page.get("ensemble_id")
+        self._ensemble_id = page["ensemble_id"]
 
         def rank(setting: Any) -> int:
             return next(index for index, context in enumerate(contexts) if setting["from"].startswith(context["path"] + "/"))
 
         prefixes = tuple(f"{path}/" for path in self._awaited)
-        previous = self._state or {}
+        previous = self._state if self._state and prefixes else {}
         lost = {key: old for key, old in previous.items() if old["from"].startswith(prefixes)}
         kept = {key: old for key, old in lost.items() if key not in state or rank(old) < rank(state[key])}
         self._keeps_old_state = bool(kept)

@@ -56,30 +56,29 @@ class Sidecar:
         self._ssl_context()
         self._authorization()
 
-    async def request(self, route: str, timeout: float, body: dict[str, Any] | None = None, query: dict[str, Any] | None = None) -> Any:
+    async def request(
+        self, route: str, timeout: float, body: dict[str, Any] | None = None, query: dict[str, Any] | None = None, is_renewal: bool = False
+    ) -> Any:
         """Sends one request. Unless the code of the error is `outcome_unknown`, a failed request has had no effect."""
         request = self._encode(route, body, query)
         pool = self._pool()
         until = now() + timeout
         connection = None
         try:
-            connection = await pool.take(route, self._ssl_context, timeout)
+            connection = await pool.take(self._ssl_context, timeout, is_renewal)
             status, content = await connection.exchange(request, until - now())
         except Exception as error:
-            code = "outcome_unknown" if connection else "unreachable"
-            is_local = urllib.parse.urlsplit(self._url).hostname in ("127.0.0.1", "::1", "localhost")
-            is_absent = is_local and isinstance(error, ConnectionRefusedError)
-            hint = "; for development, start a local ensemble with `quorate dev`" if is_absent else ""
-            raise QuorateError(f"no response to {route} from {self._url}: {str(error) or type(error).__name__}{hint}", code) from error
+            raise self.no_response(route, error, "outcome_unknown" if connection else "unreachable") from error
         finally:
             if connection:
                 pool.put(connection)
         try:
             reply = json.loads(content)
+            if status == 200 and connection.is_single_use:
+                # Another sidecar at a last known address does not know the locks either.
+                reply["failed"] = [failure for failure in reply["failed"] if failure["error"].get("reason") != "unknown"]
             if status == 200:
                 return reply
-            if connection.is_single_use and reply["code"] == "lock_lost" and reply["reason"] == "unknown":
-                raise QuorateError(f"the server at the last known address of {self._url} does not know this lock", "unreachable")
             raise QuorateError(reply["error"], reply["code"], reply.get("reason"))
         except (ValueError, LookupError, TypeError):
             # Without a length, only the unfinished JSON shows that the connection broke.
@@ -87,6 +86,14 @@ class Sidecar:
             code = "outcome_unknown" if status >= 500 or is_cut_off else "invalid"
             message = f"unexpected response {status} to {route} from {self._url}; check that this is the --http-addr"
             raise QuorateError(message, code) from None
+
+    def no_response(self, route: str, cause: Exception, code: str) -> QuorateError:
+        is_absent = self._host in ("127.0.0.1", "::1", "localhost") and isinstance(cause, ConnectionRefusedError)
+        hint = "; for development, start a local ensemble with `quorate dev`" if is_absent else ""
+        return QuorateError(f"no response to {route} from {self._url}: {str(cause) or type(cause).__name__}{hint}", code)
+
+    def too_old(self) -> QuorateError:
+        return QuorateError(f"the server at {self._url} is not a sidecar of version 0.10.0 or later; upgrade the sidecar first", "invalid")
 
     def is_temporary(self, error: QuorateError) -> bool:
         """Whether the same request may succeed later. A token file can be rotated meanwhile."""

@@ -9,7 +9,7 @@ import math
 import selectors
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 
@@ -49,20 +49,29 @@ class Event:
     async def wait_async(self, timeout: float | None = None) -> None:
         """Always suspends, so that a cancelled scope gets to raise."""
         loop = asyncio.get_running_loop()
-        event = asyncio.Event()
-        timer = None if timeout is None else loop.call_later(timeout, event.set)
+        woken = loop.create_future()
+
+        def wake() -> None:
+            if not woken.done():
+                woken.set_result(None)
+
+        timer = None if timeout is None else loop.call_later(timeout, wake)
         try:
-            with self._waking(lambda: call_soon(loop, event.set)):
-                await event.wait()
+            self._add(woken, lambda: call_soon(loop, wake))
+            await woken
         finally:
+            self._wakers.pop(woken, None)
             if timer:
                 timer.cancel()
 
     def _block_thread(self, timeout: float) -> None:
         lock = native.allocate_lock()
         lock.acquire()
-        with self._waking(lock.release):
+        try:
+            self._add(lock, lock.release)
             lock.acquire(timeout=timeout)
+        finally:
+            self._wakers.pop(lock, None)
 
     def _block_greenlet(self, timeout: float) -> None:
         """A patched selector yields to other greenlets, and unlike a patched lock, another thread can wake it reliably."""
@@ -75,19 +84,17 @@ class Event:
                 writer.shutdown(socket.SHUT_WR)
             writer.close()
 
-        with reader, self._waking(wake), selectors.DefaultSelector() as selector:
-            selector.register(reader, selectors.EVENT_READ)
-            selector.select(timeout)
+        with reader, selectors.DefaultSelector() as selector:
+            try:
+                self._add(reader, wake)
+                selector.register(reader, selectors.EVENT_READ)
+                selector.select(timeout)
+            finally:
+                self._wake(reader)
 
-    @contextlib.contextmanager
-    def _waking(self, waker: Callable[[], object]) -> Iterator[None]:
-        key = object()
+    def _add(self, key: object, waker: Callable[[], object]) -> None:
         self._wakers[key] = waker
-        try:
-            if self.is_set:
-                self._wake(key)
-            yield
-        finally:
+        if self.is_set:
             self._wake(key)
 
     def _wake(self, key: object) -> None:
@@ -95,7 +102,33 @@ class Event:
             waker()
 
 
+class BatchingLoop(asyncio.SelectorEventLoop):
+    """Wakes another event loop once for all callbacks of an iteration, because each wake-up passes on the interpreter lock."""
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        super().__init__(selector)
+        self._outbox: dict[asyncio.AbstractEventLoop, list[Callable[[], object]]] = {}
+
+    def send(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+        if loop not in self._outbox:
+            self._outbox[loop] = []
+            self.call_soon(lambda: _call_all(loop, self._outbox.pop(loop)))
+        self._outbox[loop].append(callback)
+
+
 def call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
     """Schedules a callback on an application's loop, unless that has been closed."""
+    running = asyncio._get_running_loop()
+    if isinstance(running, BatchingLoop):
+        running.send(loop, callback)
+    else:
+        _call_all(loop, [callback])
+
+
+def _call_all(loop: asyncio.AbstractEventLoop, callbacks: list[Callable[[], object]]) -> None:
+    def run() -> None:
+        for callback in callbacks:
+            callback()
+
     with contextlib.suppress(RuntimeError):
-        loop.call_soon_threadsafe(callback)
+        loop.call_soon_threadsafe(run)

@@ -2,6 +2,7 @@
 
 import abc
 import asyncio
+import bisect
 import dataclasses
 import math
 import os
@@ -17,6 +18,8 @@ POLL_WAIT = 20
 RESPONSE_WAIT = 10
 # How long reads in a forked child wait for the current state.
 RESUME_WAIT = 1
+# The pause after more than a single change, which limits the processor time that constant changes can take from renewals.
+BUSY_PAUSE = 0.05
 
 
 class View[State](Background):
@@ -24,6 +27,10 @@ class View[State](Background):
 
     _route: str
     _field: str
+    # The field by which the items are sorted.
+    _key: str
+    # Whether the route can return only the changes.
+    _has_cursor = True
     # Whether all pages must belong to the same state, which a large service may never keep for long enough.
     _is_atomic = False
     # Whether a part of the state comes from a previous ensemble.
@@ -33,6 +40,8 @@ class View[State](Background):
         super().__init__(sidecar, wait)
         self._query = without_none(query)
         self._state: State | None = None
+        self._keys: list[str] = []
+        self._items: list[Any] = []
         self._is_stale = True
         self._successors: dict[tuple[int, Job], Job] = {}
         self._wait_until = 0.0
@@ -70,47 +79,66 @@ class View[State](Background):
         return Job(lambda job: self._follow(job, now() + self._wait))
 
     async def _follow(self, job: Job, give_up_at: float | None) -> None:
-        index, pauses = None, backoff()
+        position: dict[str, Any] = {}
+        pauses = backoff()
         while True:
             try:
-                index = await self._refresh(index)
+                page = await self._refresh(position)
             except QuorateError as error:
                 if give_up_at is not None and (now() >= give_up_at or not self._sidecar.is_temporary(error)):
                     raise
                 # An index means nothing to a restarted sidecar.
-                index, self._is_stale = None, True
+                position, self._is_stale = {}, True
                 await self._sidecar.pause(error, pauses, math.inf)
                 if error.code == "limit":
                     await asyncio.sleep(1)
                 continue
             job.set_ready()
             give_up_at, pauses = None, backoff()
-            # Limits the processor time that constant changes can take from renewals.
-            await asyncio.sleep(0.05)
+            if position and ("removed" not in page or len(page[self._field]) + len(page["removed"]) > 1):
+                await asyncio.sleep(BUSY_PAUSE)
+            # If a later page was newer, the next request returns immediately.
+            position = without_none({"index": page["index"], "since": page.get("cursor")})
 
-    async def _refresh(self, index: int | None) -> int:
-        wait = 0 if index is None else 1 if self._is_stale else POLL_WAIT
-        blocking = {} if index is None else {"index": index, "wait_ms": wait * 1000}
+    async def _refresh(self, position: dict[str, Any]) -> Any:
+        """Returns the first page."""
+        wait = 0 if not position else 1 if self._is_stale else POLL_WAIT
+        blocking = position and position | {"wait_ms": wait * 1000}
         first = page = await self._sidecar.request(self._route, wait + RESPONSE_WAIT, query=self._query | blocking)
-        if first["index"] != index:
-            items = list(first[self._field])
-            while page["next"] is not None:
-                page = await self._sidecar.request(self._route, RESPONSE_WAIT, query=self._query | {"after": page["next"]})
-                items += page[self._field]
-                if self._is_atomic and page["index"] != first["index"]:
-                    first = page = await self._sidecar.request(self._route, RESPONSE_WAIT, query=self._query)
-                    items = list(first[self._field])
-            self._state = self._merge(self._parse(items), first)
+        if self._has_cursor and "cursor" not in first:
+            raise self._sidecar.too_old()
+        items = list(first[self._field])
+        while page["next"] is not None:
+            page = await self._sidecar.request(self._route, RESPONSE_WAIT, query=self._query | {"after": page["next"]})
+            items += page[self._field]
+            if self._is_atomic and page["index"] != first["index"]:
+                first = page = await self._sidecar.request(self._route, RESPONSE_WAIT, query=self._query)
+                items = list(first[self._field])
+        if "removed" not in first or first["index"] != position["index"]:
+            self._apply(items, first.get("removed"))
+            self._state = self._merge(self._combine(self._items), first)
         self._is_stale = first["stale_ms"] > 0
-        # If a later page was newer, the next request returns immediately.
-        return int(first["index"])
+        return first
+
+    def _apply(self, items: list[Any], removed: list[str] | None) -> None:
+        """Replaces all items, or only the changed ones."""
+        keys = [item[self._key] for item in items]
+        if removed is None:
+            self._keys, self._items = keys, [self._parse(item) for item in items]
+            return
+        for key, item in [*zip(keys, items, strict=True), *((key, None) for key in removed)]:
+            place = slice(bisect.bisect_left(self._keys, key), bisect.bisect_right(self._keys, key))
+            self._keys[place], self._items[place] = ([key], [self._parse(item)]) if item else ([], [])
 
     def _merge(self, state: State, page: dict[str, Any]) -> State:
         """Adds what must be kept of the current state to a new one."""
         return state
 
     @abc.abstractmethod
-    def _parse(self, items: list[Any]) -> State: ...
+    def _parse(self, item: Any) -> Any: ...
+
+    @abc.abstractmethod
+    def _combine(self, items: list[Any]) -> State: ...
 
 
 @dataclasses.dataclass(frozen=True)
@@ -133,6 +161,7 @@ class Service(View[tuple[Instance, ...]]):
     """The instances of a service that are up."""
 
     _route = _field = "instances"
+    _key = "id"
 
     @property
     def instances(self) -> tuple[Instance, ...]:
@@ -145,8 +174,11 @@ class Service(View[tuple[Instance, ...]]):
             return random.choices(instances, [instance.weight for instance in instances])[0]
         raise QuorateError(f"cannot pick an instance of {self._query['at']}: none is up", "no_instance")
 
-    def _parse(self, items: list[Any]) -> tuple[Instance, ...]:
-        return tuple(record(Instance, item) for item in items)
+    def _parse(self, item: Any) -> Instance:
+        return record(Instance, item)
+
+    def _combine(self, items: list[Instance]) -> tuple[Instance, ...]:
+        return tuple(items)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -164,14 +196,18 @@ class Election(View[list[Leader]]):
     """Observes an election without being a candidate."""
 
     _route = _field = "locks"
+    _key, _has_cursor = "path", False
 
     @property
     def leader(self) -> Leader | None:
         """The current leader, if any. It can trail a change, so only `Client.lead` proves that this process leads."""
         return next(iter(self._current()), None)
 
-    def _parse(self, items: list[Any]) -> list[Leader]:
-        return [record(Leader, entry) for item in items for entry in item["queue"] if entry["holds"]]
+    def _parse(self, item: Any) -> list[Leader]:
+        return [record(Leader, entry) for entry in item["queue"] if entry["holds"]]
+
+    def _combine(self, items: list[list[Leader]]) -> list[Leader]:
+        return [leader for leaders in items for leader in leaders]
 
 
 def record[Record: (Instance, Leader)](kind: type[Record], item: dict[str, Any]) -> Record:

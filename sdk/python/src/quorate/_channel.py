@@ -1,0 +1,320 @@
+"""Shares requests among the locks of a client. Everything here runs on the background thread."""
+
+import abc
+import asyncio
+import dataclasses
+import itertools
+import math
+import uuid
+from collections.abc import Coroutine
+from typing import Any, Protocol
+
+from ._errors import QuorateError
+from ._runtime import now, runtime
+from ._sidecar import Sidecar, backoff
+
+# The second request makes the sidecar respond to the first.
+REQUESTS_MAX = 2
+# How long a request waits for results, and how long it may take.
+WAIT_MS = 5000
+TIMEOUT = 15.0
+# These keep a request below 16 KiB, which a sidecar accepts even while it is short of memory.
+OPERATIONS_MAX = 64
+RENEWALS_MAX = 400
+# Short work needs no renewal.
+FIRST_RENEWAL_AFTER = 0.1
+# Each timer visits all locks, so it runs at most this often.
+TIMER_MIN = 0.05
+
+
+class Channel(abc.ABC):
+    """A sequence of `locks/batch` requests, each of which can carry the results of earlier ones."""
+
+    def __init__(self, sidecar: Sidecar) -> None:
+        self._sidecar, self._loop = sidecar, asyncio.get_running_loop()
+        self._name = uuid.uuid4().hex
+        self._requests: set[asyncio.Task[None]] = set()
+        self._is_flush_due = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = math.inf
+
+    @abc.abstractmethod
+    def _next_request(self) -> Coroutine[None, None, None] | None: ...
+
+    @abc.abstractmethod
+    def _on_timer(self, time: float) -> float:
+        """Returns when it must run again."""
+
+    def _flush_soon(self) -> None:
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        while len(self._requests) < REQUESTS_MAX and (request := self._next_request()):
+            task = self._loop.create_task(request, eager_start=True)
+            self._requests.add(task)
+            task.add_done_callback(self._on_response)
+
+    def _on_response(self, task: asyncio.Task[None]) -> None:
+        self._requests.discard(task)
+        if not self._is_flush_due:
+            self._flush()
+
+    def _restart(self) -> None:
+        """Abandons the channel after a failed request, whose response may have had the results of any other."""
+        self._name = uuid.uuid4().hex
+        for request in self._requests - {asyncio.current_task()}:
+            request.cancel()
+
+    def _set_timer(self, time: float) -> None:
+        if time < self._timer_at:
+            if self._timer:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_later(time - now(), self._run_timer), time
+
+    def _run_timer(self) -> None:
+        time, self._timer_at = now(), math.inf
+        self._set_timer(max(self._on_timer(time), time + TIMER_MIN))
+
+    async def _send(self, body: dict[str, Any], timeout: float, is_renewal: bool = False) -> Any:
+        try:
+            return await self._sidecar.request("locks/batch", timeout, {"channel": self._name, **body}, is_renewal=is_renewal)
+        except QuorateError as error:
+            raise self._sidecar.too_old() if error.code == "not_found" else error from error.__cause__
+
+
+@dataclasses.dataclass(slots=True)
+class Operation:
+    kind: str
+    id: str
+    item: object
+    until: float
+    result: asyncio.Future[tuple[float, Any]]
+    # Whether it needs a request of its own, because it may have made another invalid.
+    is_alone: bool = False
+    # Whether the request that carried it has succeeded.
+    is_accepted: bool = False
+
+    def fail(self, error: QuorateError, code: str | None = None) -> None:
+        if not self.result.done():
+            own = QuorateError(str(error), code or error.code, error.reason)
+            own.__cause__ = error.__cause__
+            self.result.set_exception(own)
+
+
+class Operations(Channel):
+    """Acquires and releases."""
+
+    def __init__(self, sidecar: Sidecar) -> None:
+        super().__init__(sidecar)
+        self._queued: dict[tuple[str, str], Operation] = {}
+        self._sent: dict[tuple[str, str], Operation] = {}
+        self._runtime = runtime()
+        self._generation = ""
+        self._id_prefix, self._ids = uuid.uuid4().hex[:20], itertools.count()
+
+    def new_id(self) -> str:
+        """Has the form of a UUID. A system call for each would pass the interpreter lock to another thread."""
+        return f"{self._id_prefix}{next(self._ids):012x}"
+
+    async def call(self, kind: str, id: str, item: object, timeout: float) -> tuple[float, Any]:
+        """Fails like a single request. Returns the result, and the time from which its deadline counts."""
+        operation = self._queued[kind, id] = Operation(kind, id, item, now() + timeout, self._loop.create_future())
+        self._set_timer(operation.until)
+        self._flush_soon()
+        try:
+            return await operation.result
+        finally:
+            self._queued.pop((kind, id), None)
+            self._sent.pop((kind, id), None)
+
+    def _next_request(self) -> Coroutine[None, None, None] | None:
+        if not self._queued and (self._requests or not self._sent):
+            return None
+        if self._runtime.is_holding_back and len(self._queued) < OPERATIONS_MAX:
+            self._runtime.submit(self._flush_soon)
+            return None
+        batch = list(itertools.islice(self._queued.values(), OPERATIONS_MAX))
+        batch = [operation for operation in batch if operation.is_alone][:1] or batch
+        for operation in batch:
+            key = operation.kind, operation.id
+            self._sent[key] = self._queued.pop(key)
+        return self._exchange(batch)
+
+    async def _exchange(self, batch: list[Operation]) -> None:
+        sent = now()
+        body: dict[str, Any] = {"wait_ms": WAIT_MS}
+        for operation in batch:
+            body.setdefault(operation.kind, []).append(operation.item)
+        if batch:
+            self._runtime.hold_back()
+        try:
+            reply = await self._send(body, TIMEOUT)
+            if batch and self._runtime.is_holding_back:
+                # The sidecar can work on the next request while the callers are woken.
+                self._runtime.resume()
+                await asyncio.sleep(0)
+                self._flush()
+            self._settle(reply, sent)
+            self._accept(batch, reply["generation"])
+        except Exception as error:
+            self._fail(batch, as_quorate_error(error))
+
+    def _settle(self, reply: Any, sent: float) -> None:
+        for kind, results in ("acquire", reply["acquired"]), ("release", reply["released"]):
+            for result in results:
+                operation = self._sent.get((kind, result["id"]))
+                if operation and not operation.result.done():
+                    operation.result.set_result((sent, result))
+        for failure in reply["failed"]:
+            if operation := self._sent.get((failure["operation"], failure["id"])):
+                operation.fail(error_of(failure))
+
+    def _accept(self, batch: list[Operation], generation: str) -> None:
+        if generation != self._generation:
+            self._generation = generation
+            for operation in self._sent.values():
+                if operation.is_accepted:
+                    operation.fail(QuorateError("the sidecar has dropped a request during a pause or a restart", "outcome_unknown"))
+        for operation in batch:
+            operation.is_accepted = True
+
+    def _fail(self, batch: list[Operation], error: QuorateError) -> None:
+        for operation in batch:
+            key = operation.kind, operation.id
+            if error.code in ("invalid", "too_large") and len(batch) > 1 and self._sent.get(key) is operation:
+                operation.is_alone = True
+                self._queued[key] = self._sent.pop(key)
+            else:
+                operation.fail(error)
+        # If this request was not sent, the other one reports its own outcome.
+        was_sent = error.code != "unreachable"
+        if was_sent:
+            self._restart()
+        for operation in self._sent.values():
+            if was_sent or operation.is_accepted:
+                operation.fail(error, None if error.code == "unauthenticated" else "outcome_unknown")
+
+    def _on_timer(self, time: float) -> float:
+        for operations, code in (self._queued, "unreachable"), (self._sent, "outcome_unknown"):
+            for operation in operations.values():
+                if operation.until <= time:
+                    operation.fail(self._sidecar.no_response("locks/batch", TimeoutError(), code))
+        pending = itertools.chain(self._queued.values(), self._sent.values())
+        return min((operation.until for operation in pending if operation.until > time), default=math.inf)
+
+
+class Renewable(Protocol):
+    id: str
+    ttl: float
+    deadline: float
+    renew_at: float
+    # How much earlier it is renewed, in order to share a request.
+    leeway: float
+
+    def remaining(self) -> float: ...
+    def extend(self, grant: Any, sent: float) -> None: ...
+    def lose(self, reason: str) -> None: ...
+
+
+class Renewals(Channel):
+    """Renews, and waits for losses. It has its own requests, so that no burst of acquisitions delays it."""
+
+    def __init__(self, sidecar: Sidecar) -> None:
+        super().__init__(sidecar)
+        self._leases: dict[str, Renewable] = {}
+        self._due: dict[str, Renewable] = {}
+        self._is_watching = False
+        self._pauses = backoff()
+
+    def add(self, lease: Renewable) -> None:
+        self._leases[lease.id] = lease
+        lease.renew_at = now() + min(FIRST_RENEWAL_AFTER, lease.remaining() / 4)
+        self._set_timer(lease.renew_at)
+
+    def remove(self, lease: Renewable) -> None:
+        self._leases.pop(lease.id, None)
+        self._due.pop(lease.id, None)
+
+    def renew_now(self, lease: Renewable) -> None:
+        if lease.id in self._leases:
+            self._due[lease.id] = lease
+            self._flush_soon()
+
+    def _on_timer(self, time: float) -> float:
+        for lease in [lease for lease in self._leases.values() if lease.renew_at - lease.leeway <= time]:
+            if remaining := lease.remaining():
+                # A longer period would leave less of the TTL for an outage.
+                period = min(lease.ttl / 10, remaining / 3)
+                lease.renew_at, lease.leeway = time + period, period / 2
+                self.renew_now(lease)
+            else:
+                self.remove(lease)
+        return min((lease.renew_at for lease in self._leases.values()), default=math.inf)
+
+    def _next_request(self) -> Coroutine[None, None, None] | None:
+        if ids := list(itertools.islice(self._due, RENEWALS_MAX)):
+            remaining = min(self._due.pop(id).deadline for id in ids) - now()
+            # The timeout leaves time for a retry on a new connection.
+            return self._exchange({"renew": ids}, max(remaining * 0.8, 1))
+        if self._is_watching and self._leases and not self._requests:
+            return self._exchange({"wait_ms": WAIT_MS}, TIMEOUT)
+        return None
+
+    async def _exchange(self, body: dict[str, Any], timeout: float) -> None:
+        sent = now()
+        try:
+            self._settle(await self._send(body, timeout, is_renewal=True), sent)
+        except Exception as error:
+            self._retry(as_quorate_error(error))
+        else:
+            self._is_watching, self._pauses = True, backoff()
+
+    def _settle(self, reply: Any, sent: float) -> None:
+        for grant in reply["renewed"]:
+            if lease := self._leases.get(grant["id"]):
+                lease.extend(grant, sent)
+        for failure in reply["failed"]:
+            if lease := self._leases.get(failure["id"]):
+                error = error_of(failure)
+                if error.code == "lock_lost":
+                    lease.lose(error.reason or "unknown")
+                    self.remove(lease)
+                else:
+                    self._sidecar.warn(error.code, f"retrying: {error}")
+
+    def _retry(self, error: QuorateError) -> None:
+        self._restart()
+        self._is_watching = False
+        self._due.clear()
+        if self._leases:
+            self._sidecar.warn(error.code, f"retrying: {error}")
+            retry_at = now() + next(self._pauses)
+            for lease in self._leases.values():
+                lease.renew_at, lease.leeway = retry_at, TIMER_MIN
+            self._set_timer(retry_at)
+
+
+def error_of(failure: Any) -> QuorateError:
+    error = failure["error"]
+    return QuorateError(error["error"], error["code"], error.get("reason"))
+
+
+def as_quorate_error(error: Exception) -> QuorateError:
+    return error if isinstance(error, QuorateError) else QuorateError(f"cannot exchange a batch of locks: {error!r}", "invalid")
+
+
+class Channels:
+    """The channels of one client. A forked child gets its own, because it has another background thread."""
+
+    def __init__(self, sidecar: Sidecar) -> None:
+        self.sidecar = sidecar
+        self._by_loop: dict[asyncio.AbstractEventLoop, tuple[Operations, Renewals]] = {}
+
+    def current(self) -> tuple[Operations, Renewals]:
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            self._by_loop[loop] = Operations(self.sidecar), Renewals(self.sidecar)
+        return self._by_loop[loop]
