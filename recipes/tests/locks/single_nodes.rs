@@ -1,5 +1,7 @@
 //! Contenders that are one node, and the keys that they take with them.
 
+use std::time::Duration;
+
 use quorate::{Client, CreateMode, Error};
 use quorate_recipes::{Election, Locks, Mutex, RwLock, election::Layout, inspect};
 
@@ -91,6 +93,19 @@ async fn key_is_kept_for_a_contender_that_has_found_it_missing() {
     guard.release().await.unwrap();
 
     join().await.unwrap();
+}
+
+#[quorate_testkit::test]
+async fn keys_disappear_with_their_locks_again_a_while_after_a_contender_found_one_missing() {
+    let ensemble = patient_ensemble(1).await;
+    let client = client(&ensemble).await;
+    let node = "/missing/_c_6d4e5121-6c17-4023-8f7b-8922f8b70cae-lock-";
+    assert!(matches!(client.create(node).mode(CreateMode::EphemeralSequential).await, Err(Error::NoNode { .. })));
+    tokio::time::sleep(Duration::from_secs(11)).await;
+
+    Mutex::new(&client, PATH).unwrap().lock().await.unwrap().release().await.unwrap();
+
+    assert!(!exists(&client, PATH).await);
 }
 
 #[quorate_testkit::test]

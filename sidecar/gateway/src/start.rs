@@ -100,14 +100,14 @@ async fn start_features(gateway: Gateway, settings: &Settings) -> Result<axum::R
     let (registrar, holds) = spawn_blocking(start).await??;
     dns::start(&gateway, &settings.dns).await?;
     gateway.spawn_in_background(problem_gauge::export(gateway.host().clone()));
-    let routes = api::routes(&gateway)
+    let cached = api::cached_routes(&gateway)
+        .route_layer(from_fn_with_state(gateway.host().clone(), background::handle_unless_cached));
+    let uncached = api::routes(&gateway)
         .merge(openapi::routes())
         .merge(console::routes(&gateway))
-        .route_layer(from_fn_with_state(gateway.host().clone(), background::handle))
-        .merge(
-            api::cached_routes(&gateway)
-                .route_layer(from_fn_with_state(gateway.host().clone(), background::handle_unless_cached)),
-        )
+        .route_layer(from_fn_with_state(gateway.host().clone(), background::handle));
+    let routes = cached
+        .merge(uncached)
         // Only routes that renew leases belong below, because they must not wait for a report.
         .merge(holds::routes(holds))
         .merge(consul::routes(&gateway, &registrar))

@@ -3,14 +3,16 @@
 use std::{borrow::Cow, collections::BTreeSet, ops::Not};
 
 use axum::{extract::State, http::StatusCode, response::Response};
+use quorate::Client;
 use quorate_recipes::{
-    config::{ConfigError, mask},
+    config::{Config, ConfigError, mask},
     internal::{is_hidden, value_error},
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{check_name, parameters};
 use crate::{
+    Principal,
     error::ApiError,
     extract::{Caller, Json, Page, Query},
     gateway::Gateway,
@@ -24,6 +26,8 @@ use crate::{
 /// Each profile adds two watches to a view.
 const PROFILES_MAX: usize = 16;
 const CHANGES_MAX: usize = 1_000;
+/// About a hundred settings. Loading fewer takes no longer than refreshing a view of them.
+const EDIT_CACHED_FROM_BYTES: u64 = 100 << 10;
 
 parameters!(ReadQuery {
     /// The application.
@@ -203,12 +207,7 @@ pub(super) async fn edit(
     let key = Configuration::key(&request.application, request.profile.as_slice());
     let inputs = Inputs::of::<Configuration>(gateway.host(), &writer, &key).await.map_err(failed)?;
     let _charge = inputs.check().and_then(|bytes| gateway.buffers().charge(bytes)).map_err(failed)?;
-    let config = match gateway.views().read::<Editable>(&principal, &key, Blocking::NONE).await {
-        // An operator must be able to change settings while readers use all memory for views.
-        Err(error) if error.status() == StatusCode::TOO_MANY_REQUESTS => Configuration::stored(&writer, &key).await?,
-        view => view?.value.0.clone(),
-    };
-    in_time::<Editable, _>(&key, async { Ok(config.refresh().await?) }).await?;
+    let config = current_settings(&gateway, &principal, &writer, &key, &inputs).await?;
     let mut edit = config.edit();
     if let Some(profile) = &request.profile {
         edit = edit.profile(profile);
@@ -237,6 +236,27 @@ pub(super) async fn edit(
         Err(error) => return Err(error.into()),
     };
     Ok(axum::Json(Edited { revision, warnings }))
+}
+
+/// Takes large settings from a view, unless readers use all memory for views.
+async fn current_settings(
+    gateway: &Gateway,
+    principal: &Principal,
+    writer: &Client,
+    key: &str,
+    inputs: &Inputs,
+) -> Result<Config, ApiError> {
+    if inputs.loading_bytes() < EDIT_CACHED_FROM_BYTES {
+        return Configuration::stored(writer, key).await;
+    }
+    let config = match gateway.views().read::<Editable>(principal, key, Blocking::NONE).await {
+        Err(error) if error.status() == StatusCode::TOO_MANY_REQUESTS => {
+            return Configuration::stored(writer, key).await;
+        }
+        view => view?.value.0.clone(),
+    };
+    in_time::<Editable, _>(key, async { Ok(config.refresh().await?) }).await?;
+    Ok(config)
 }
 
 impl Edit {

@@ -134,6 +134,10 @@ async fn edit_starts_from_what_other_clients_have_written_since_the_previous_one
     let client = h.client().await;
     let http = h.http(1);
 
+    // Enough to be kept between edits.
+    let many: Vec<_> = (0..150).map(|n| json!({"key": format!("key{n}"), "value": "1"})).collect();
+    http.post("/api/v1/config", json!({"application": "orders", "changes": many})).await.ok();
+
     for round in 0..10 {
         client.set("/config/orders/size", format!("other {round}")).or_create().await.unwrap();
         http.post("/api/v1/config", json!({"application": "orders", "changes": [{"key": "size", "value": "mine"}]}))

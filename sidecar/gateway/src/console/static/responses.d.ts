@@ -126,6 +126,12 @@ export type EntryJson = {
   undoes: number | null;
 };
 
+export type FailedOperation = {
+  error: unknown;
+  id: string;
+  operation: string;
+};
+
 export type HistoryPage = {
   entries: Array<EntryJson>;
   next: string | null;
@@ -149,8 +155,10 @@ export type InstanceJson = {
 };
 
 export type InstancePage = {
+  cursor: string;
   instances: Array<InstanceJson>;
   next: string | null;
+  removed?: Array<string> | null;
 };
 
 export type Job = {
@@ -340,6 +348,11 @@ export type Released = {
   held: boolean;
 };
 
+export type ReleasedLock = {
+  held: boolean;
+  id: string;
+};
+
 export type Replica = {
   application: string;
   effect: string | null;
@@ -361,6 +374,14 @@ export type ReplicaPage = {
 export type Results = {
   results: Array<Match>;
   skipped: Array<"service" | "lock" | "job" | "application" | "session" | "node">;
+};
+
+export type Results2 = {
+  acquired: Array<Lease>;
+  failed: Array<FailedOperation>;
+  generation: string;
+  released: Array<ReleasedLock>;
+  renewed: Array<Lease>;
 };
 
 export type Retry = {
@@ -434,9 +455,11 @@ export type SettingJson = {
 
 export type SettingPage = {
   contexts: Array<ContextState>;
+  cursor: string;
   ensemble_id: string;
   next: string | null;
   partial: boolean;
+  removed?: Array<string> | null;
   revision: number;
   settings: Array<SettingJson>;
 };
