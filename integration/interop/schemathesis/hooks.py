@@ -54,11 +54,21 @@ def widen_request_integers(value: Any, is_request: bool = False) -> None:
             widen_request_integers(child, is_request)
 
 
+def remove_text_limits(value: Any) -> None:
+    if isinstance(value, dict):
+        for keyword in ("pattern", "minLength", "maxLength"):
+            value.pop(keyword, None)
+        for child in value.values():
+            remove_text_limits(child)
+
+
 @schemathesis.hook  # type: ignore[untyped-decorator]
 def before_load_schema(context: schemathesis.HookContext, raw_schema: dict[str, Any]) -> None:
     """A server sends only the values that its own document lists. The comparison with released documents relies on that."""
     close_enums(raw_schema)
     widen_request_integers(raw_schema)
+    # A batch succeeds, and reports an invalid value as the result of its operation.
+    remove_text_limits(raw_schema["paths"]["/api/v1/locks/batch"]["post"]["requestBody"])
 
 
 @schemathesis.hook  # type: ignore[untyped-decorator]

@@ -36,9 +36,10 @@ const REQUESTS_MAX = 2;
 /** How long a request waits for results, and how long it may take. */
 const WAIT_MS = 5000;
 const TIMEOUT_MS = 15_000;
-/** These keep a request below 16 KiB, which a sidecar accepts even while it is short of memory. */
-const OPERATIONS_MAX = 64;
-const RENEWALS_MAX = 400;
+/** This many acquisitions with the longest paths fit into a request. */
+const OPERATIONS_MAX = 48;
+/** This many renewals are below 16 KiB, which a sidecar accepts even while it is short of memory. */
+const RENEWALS_MAX = 256;
 /** Timers stop while the machine is suspended, so deadlines are checked this often. */
 const TICK_MS = 100;
 
@@ -228,8 +229,9 @@ class Operations {
    * @param {unknown} error
    */
   #fail(batch, error) {
+    const isRejected = hasCode(error, 'invalid', 'too_large');
     for (const operation of batch) {
-      if (batch.length > 1 && hasCode(error, 'invalid', 'too_large') && this.#sent.get(operation.key) === operation) {
+      if (isRejected && batch.length > 1 && this.#sent.get(operation.key) === operation) {
         operation.isAlone = true;
         this.#sent.delete(operation.key);
         this.#queued.set(operation.key, operation);
@@ -237,6 +239,8 @@ class Operations {
         operation.settle(error);
       }
     }
+    // Operations that the sidecar cannot parse do not reach the channel.
+    if (isRejected && batch.length > 0) return;
     // If this request was not sent, the other one reports its own outcome.
     const wasSent = !hasCode(error, 'unreachable');
     if (wasSent) this.#channel.restart();

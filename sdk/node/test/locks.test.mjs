@@ -246,10 +246,21 @@ test('no result is missed when the responses of many locks are lost', { timeout:
 });
 
 test('an invalid request fails only its own lock', async (t) => {
-  const client = connect(t, member);
+  const generations = new Set();
+  const client = connect(t, await proxy(t, (_, body) => {
+    const { generation, acquired } = JSON.parse(body);
+    if (acquired?.length > 0) generations.add(generation);
+    return body;
+  }));
+  const { lock, finish } = await hold(connect(t, member), 'undisturbed');
+  const waiter = client.lock('undisturbed', () => {}, PATIENT);
+  await member.queueHas(lock.path, 2);
+  await client.lock('valid/first', () => {}, PATIENT);
   const names = ['/a//b', 'valid/a', `/${'a'.repeat(70_000)}`, 'valid/b', '/\ud83d', 'valid/c'];
   const results = await Promise.all(names.map((name) => client.lock(name, () => 'ran', PATIENT).catch((error) => error.kind)));
   assert.deepEqual(results, ['rejected', 'ran', 'rejected', 'ran', 'rejected', 'ran']);
+  await Promise.all([finish(), waiter]);
+  assert.equal(generations.size, 1);
 });
 
 test('a waiter is granted after a pause that outlasts its channel', async (t) => {

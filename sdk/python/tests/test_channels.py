@@ -71,11 +71,19 @@ async def test_loss_is_reported_without_another_renewal(client: Client, sidecar:
             pytest.fail("the loss was not reported")
 
 
-async def test_invalid_request_fails_only_its_own_lock(client: Client, path: str) -> None:
+async def test_invalid_request_fails_only_its_own_lock(
+    client: Client, sidecar: Sidecar, path: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    earlier = sidecar.post("locks/acquire", path=f"{path}-busy", ttl_ms=40_000)
+    waiter = asyncio.create_task(token_of(client.lock(f"{path}-busy", wait=30)))
+    await soon(lambda: len(sidecar.queue(f"{path}-busy")) == 2)
     invalid = [client.lock("/a//b"), client.lock("/" + "a" * 70_000), client.lock("/\ud83d"), client.lock(path, ttl=1e30)]
     valid = [client.lock(path, key, wait=30) for key in range(4)]
     results = await asyncio.gather(*map(token_of, itertools.chain(*zip(invalid, valid, strict=True))), return_exceptions=True)
     assert [type(result) for result in results] == [quorate.LockRejectedError, int] * 4
+    sidecar.post("locks/release", id=earlier["id"])
+    await waiter
+    assert "retrying" not in caplog.text
 
 
 async def test_no_result_is_missed_when_responses_are_lost(

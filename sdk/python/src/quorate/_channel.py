@@ -18,9 +18,10 @@ REQUESTS_MAX = 2
 # How long a request waits for results, and how long it may take.
 WAIT_MS = 5000
 TIMEOUT = 15.0
-# These keep a request below 16 KiB, which a sidecar accepts even while it is short of memory.
-OPERATIONS_MAX = 64
-RENEWALS_MAX = 400
+# This many acquisitions with the longest paths fit into a request.
+OPERATIONS_MAX = 48
+# This many renewals are below 16 KiB, which a sidecar accepts even while it is short of memory.
+RENEWALS_MAX = 256
 # Short work needs no renewal.
 FIRST_RENEWAL_AFTER = 0.1
 # Each timer visits all locks, so it runs at most this often.
@@ -182,13 +183,17 @@ class Operations(Channel):
             operation.is_accepted = True
 
     def _fail(self, batch: list[Operation], error: QuorateError) -> None:
+        is_rejected = error.code in ("invalid", "too_large")
         for operation in batch:
             key = operation.kind, operation.id
-            if error.code in ("invalid", "too_large") and len(batch) > 1 and self._sent.get(key) is operation:
+            if is_rejected and len(batch) > 1 and self._sent.get(key) is operation:
                 operation.is_alone = True
                 self._queued[key] = self._sent.pop(key)
             else:
                 operation.fail(error)
+        # Operations that the sidecar cannot parse do not reach the channel.
+        if is_rejected and batch:
+            return
         # If this request was not sent, the other one reports its own outcome.
         was_sent = error.code != "unreachable"
         if was_sent:

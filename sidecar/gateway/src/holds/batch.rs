@@ -18,8 +18,8 @@ use serde_json::{Map, Value};
 
 use super::{
     Holds, Key,
-    acquisition::{Acquire, Acquisition, check_length},
-    channel::{Outcome, Turn},
+    acquisition::{Acquire, check_length},
+    channel::{OPERATIONS_MAX, Outcome, Turn},
     hold::Lease,
     id,
 };
@@ -38,7 +38,7 @@ const ACQUIRE_WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 pub(super) struct Batch {
     /// A random name, which all requests that share their operations repeat. Choose a new one after a failed request.
     channel: String,
-    /// Each needs an `id`.
+    /// Each needs an `id`. One with another invalid value is reported in `failed`. A batch has at most 256 operations.
     acquire: Option<Vec<Acquire>>,
     /// The locks to renew. From then on, the channel reports their loss.
     renew: Option<Vec<String>>,
@@ -86,12 +86,13 @@ pub(super) async fn batch(
     check_length("channel", &batch.channel, id::BYTES_MAX)?;
     let renewals = check_ids("renew", batch.renew)?;
     let releases = check_ids("release", batch.release)?;
-    let acquisitions = batch.acquire.into_iter().flatten().map(|mut request| {
-        let id = request.id.take().ok_or_else(|| ApiError::invalid("id", "each acquisition in a batch needs one"))?;
-        id::check_random(&id)?;
-        Ok((id, request.check(host, &principal, ACQUIRE_WAIT_MAX)?))
-    });
-    let acquisitions: Vec<_> = acquisitions.collect::<Result<_, ApiError>>()?;
+    let acquisitions = check_acquisitions(batch.acquire)?;
+    let count = renewals.len() + releases.len() + acquisitions.len();
+    if count > OPERATIONS_MAX {
+        return Err(ApiError::too_large(format!(
+            "cannot start {count} operations on locks: a batch can have {OPERATIONS_MAX}; send several batches"
+        )));
+    }
     holds.recovered(&principal).await?;
 
     let mut turn = holds.channels.take_turn(principal.clone(), batch.channel).await;
@@ -101,11 +102,11 @@ pub(super) async fn batch(
     let mut immediate = Vec::new();
     immediate.extend(renewals.into_iter().filter_map(|id| holds.start_renewal(&mut turn, &key(&id), id)));
     immediate.extend(releases.into_iter().filter_map(|id| holds.start_release(&mut turn, key(&id), id)));
-    for (id, acquisition) in acquisitions {
+    for (id, request) in acquisitions {
         let key = key(&id);
         let started = match &permit {
             Err(error) if holds.may_wait(&key) => Err(error.clone()),
-            _ => holds.start_acquisition(&mut turn, key, &id, acquisition),
+            _ => holds.start_acquisition(&mut turn, key, &id, request),
         };
         immediate.extend(started.err().map(|error| Outcome::Acquire(id, Err(error))));
     }
@@ -132,8 +133,18 @@ fn check_ids(field: &'static str, ids: Option<Vec<String>>) -> Result<Vec<String
     Ok(ids)
 }
 
+/// Checks only the ids. Any other invalid value fails its own acquisition.
+fn check_acquisitions(requests: Option<Vec<Acquire>>) -> Result<Vec<(String, Acquire)>, ApiError> {
+    let with_id = |(index, mut request): (usize, Acquire)| match request.id.take() {
+        Some(id) if id.len() <= id::BYTES_MAX => Ok((id, request)),
+        _ => Err(ApiError::invalid(&format!("acquire[{index}].id"), "expected a new UUID for each acquisition")),
+    };
+    requests.into_iter().flatten().enumerate().map(with_id).collect()
+}
+
 impl Holds {
-    fn start_acquisition(&self, turn: &mut Turn, key: Key, id: &str, acquisition: Acquisition) -> Result<(), ApiError> {
+    fn start_acquisition(&self, turn: &mut Turn, key: Key, id: &str, request: Acquire) -> Result<(), ApiError> {
+        let acquisition = request.check(self.gateway.host(), &key.0, ACQUIRE_WAIT_MAX)?;
         let slot = self.channels.slot()?;
         let wait = acquisition.wait;
         let hold = self.enter(key, id, acquisition)?;

@@ -26,8 +26,8 @@ use crate::{ApiError, Gateway, Principal};
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// The limit on channels and their operations, as a multiple of the limit on holders and waiters.
 const SLOTS_PER_HOLD: usize = 3;
-/// Further results are left for the next request.
-const OUTCOMES_MAX: usize = 1024;
+/// The operations that a request starts, and those that it finishes. This limits its time and the size of its response.
+pub(super) const OPERATIONS_MAX: usize = 256;
 
 type Key = (Principal, String);
 
@@ -167,7 +167,7 @@ impl Turn {
         if !outcomes.is_empty() && !running.is_empty() {
             // The other holds of the same commit are about to run.
             yield_now().await;
-            outcomes.extend(running.ready_chunks(OUTCOMES_MAX).next().now_or_never().flatten().unwrap_or_default());
+            outcomes.extend(running.ready_chunks(OPERATIONS_MAX).next().now_or_never().flatten().unwrap_or_default());
         }
         for outcome in &outcomes {
             if let Outcome::Renew(id, _) = outcome {

@@ -132,12 +132,24 @@ async fn invalid_batch_has_no_effect() {
     let http = harness.http(1);
     acquire(&http, "holder", 0).await.ok();
 
-    for invalid in [json!({"path": "/a"}), json!({"id": "fixed", "path": "/a"}), request("a", "/a//b")] {
-        let body = json!({"channel": "c", "release": [lock_id("holder")], "acquire": [invalid]});
-        assert_eq!(post(&http, "batch", body).await.code(), "invalid");
-    }
+    let without_id = json!({"channel": "c", "release": [lock_id("holder")], "acquire": [{"path": "/a"}]});
+    assert_eq!(post(&http, "batch", without_id).await.json["field"], "acquire[0].id");
+    let too_many = json!({"channel": "c", "release": [lock_id("holder")], "renew": vec!["a"; 256]});
+    assert_eq!(post(&http, "batch", too_many).await.code(), "too_large");
 
     post(&http, "renew", json!({"id": lock_id("holder")})).await.ok();
+}
+
+#[quorate_testkit::test]
+async fn invalid_value_fails_only_its_own_acquisition() {
+    let harness = start(1).await;
+    let http = harness.http(1);
+    let requests = [json!({"id": "fixed", "path": "/a"}), request("invalid", "/a//b"), request("valid", PATH)];
+
+    let failed = batch(&http, json!({"acquire": requests})).await["failed"].clone();
+
+    assert_eq!([&failed[0]["error"]["field"], &failed[1]["error"]["field"]], ["id", "path"]);
+    assert_eq!(collect(&http, json!({}), "acquired", 1).await[0]["id"], lock_id("valid"));
 }
 
 #[quorate_testkit::test]
@@ -148,7 +160,8 @@ async fn excess_of_a_burst_is_refused_and_all_granted_locks_are_renewed() {
     let requests: Vec<_> = (0..HOLDS_MAX + 10).map(|n| request(n, &format!("/locks/{n}"))).collect();
     let ids: Vec<_> = (0..HOLDS_MAX).map(lock_id).collect();
 
-    let refused = collect(&http, json!({"acquire": requests}), "failed", 10).await;
+    batch(&http, json!({"acquire": requests[..HOLDS_MAX]})).await;
+    let refused = collect(&http, json!({"acquire": requests[HOLDS_MAX..]}), "failed", 10).await;
 
     assert!(refused.iter().all(|failure| failure["error"]["code"] == "limit"), "{refused:?}");
     eventually("all to be renewed together", async || {
@@ -164,7 +177,7 @@ async fn channels_beyond_the_limit_still_renew_and_release() {
     let http = harness.http(1);
     acquire(&http, "other", 0).await.ok();
     post(&http, "acquire", request("holder", "/locks/held")).await.ok();
-    let repeats = vec![request("waiter", PATH); 400];
+    let repeats = vec![request("waiter", PATH); 256];
     let hog = async |channel| post(&http, "batch", json!({"channel": channel, "acquire": repeats})).await.ok();
 
     eventually("all slots to be taken", async || {
