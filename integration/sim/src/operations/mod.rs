@@ -79,6 +79,7 @@ pub(crate) async fn run(plan: &Plan, mut members: Members) -> Result<Report> {
 
     let old_terms = members.status(FIRST).await?.term;
     if let Some(method) = plan.recovery {
+        workloads.views.ensure_data().await?;
         successor::save_backup(&members).await?;
         workloads.write_for(plan.rest * 4, None).await?;
         let recover = async {

@@ -112,6 +112,14 @@ impl Views {
         compare("observer of the election", is_fresh(has_no_error), &seen, &stored)
     }
 
+    /// Stores a price and a setting. If a recovered ensemble has none, their views keep the last values and stay stale.
+    pub(super) async fn ensure_data(&self) -> Result<()> {
+        for parent in [PRICES, SETTINGS] {
+            self.teams.operator.set(&format!("{parent}/kept"), "1").or_create().await?;
+        }
+        Ok(())
+    }
+
     /// Returns only if a service view loses an instance that stays registered.
     pub(super) async fn watch_instances(&self) -> Result<()> {
         loop {
