@@ -64,7 +64,9 @@ fn keyed_locks_report_their_nodes_over_time_and_leave_nothing_behind() {
 
     assert_eq!(said.code, Some(0), "{said:?}");
     let results: Value = serde_json::from_str(&said.out).unwrap();
-    assert!(results[0]["samples"][9]["lock_nodes"].as_u64() > Some(0), "{results}");
+    // A key disappears with its lock, so a single sample can find none.
+    let samples = &results[0]["samples"].as_array().unwrap()[..10];
+    assert!(samples.iter().any(|sample| sample["lock_nodes"].as_u64() > Some(0)), "{results}");
     assert_eq!(ask(&["ls", "/bench"]).out, "");
     let contended = ask(&[
         "bench",
