@@ -140,3 +140,35 @@ async def test_burst_beyond_the_limit_loses_no_granted_lock(tmp_path: Path) -> N
         finish.set()
         results = await asyncio.gather(*tasks, return_exceptions=True)
     assert sorted(type(result).__name__ for result in results) == ["LockUnavailableError"] * limit + ["NoneType"] * limit
+
+
+def test_thread_in_a_signal_handler_delays_no_thread_that_is_woken_with_it(programs: Programs) -> None:
+    program = programs.python("""
+        import threading
+        from quorate._runtime import runtime
+        from quorate._threads import Event
+
+        event = Event()
+        others = [threading.Thread(target=event.wait, daemon=True) for _ in range(3)]
+
+        def handle(*_):
+            # The main thread is the first waiter, and cannot pass its wake-up on from here.
+            for thread in others:
+                thread.start()
+            while len(event._wakers) <= len(others):
+                time.sleep(0.01)
+            runtime().submit(event.set)
+            for thread in others:
+                thread.join(10)
+            print([thread.is_alive() for thread in others])
+
+        def interrupt():
+            while not event._wakers:
+                time.sleep(0.01)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+        signal.signal(signal.SIGUSR1, handle)
+        threading.Thread(target=interrupt).start()
+        event.wait(20)
+    """)
+    assert line(program) == "[False, False, False]"

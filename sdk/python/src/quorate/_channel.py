@@ -18,6 +18,8 @@ REQUESTS_MAX = 2
 # How long a request waits for results, and how long it may take.
 WAIT_MS = 5000
 TIMEOUT = 15.0
+# How long new operations may wait for an expected response, in order to share the next request and its commit.
+HOLD_BACK_MAX = 0.01
 # This many acquisitions with the longest paths fit into a request.
 OPERATIONS_MAX = 48
 # This many renewals are below 16 KiB, which a sidecar accepts even while it is short of memory.
@@ -114,6 +116,8 @@ class Operations(Channel):
         self._sent: dict[tuple[str, str], Operation] = {}
         self._runtime = runtime()
         self._generation = ""
+        self._held_back: asyncio.TimerHandle | None = None
+        self._previous_batch_size = 1
         self._id_prefix, self._ids = uuid.uuid4().hex[:20], itertools.count()
 
     def new_id(self) -> str:
@@ -134,8 +138,7 @@ class Operations(Channel):
     def _next_request(self) -> Coroutine[None, None, None] | None:
         if not self._queued and (self._requests or not self._sent):
             return None
-        if self._runtime.is_holding_back and len(self._queued) < OPERATIONS_MAX:
-            self._runtime.submit(self._flush_soon)
+        if self._held_back and len(self._queued) < OPERATIONS_MAX:
             return None
         batch = list(itertools.islice(self._queued.values(), OPERATIONS_MAX))
         batch = [operation for operation in batch if operation.is_alone][:1] or batch
@@ -150,18 +153,31 @@ class Operations(Channel):
         for operation in batch:
             body.setdefault(operation.kind, []).append(operation.item)
         if batch:
-            self._runtime.hold_back()
+            self._hold_back(len(batch))
         try:
             reply = await self._send(body, TIMEOUT)
-            if batch and self._runtime.is_holding_back:
+            if batch and self._held_back:
                 # The sidecar can work on the next request while the callers are woken.
-                self._runtime.resume()
+                self._resume()
                 await asyncio.sleep(0)
-                self._flush()
             self._settle(reply, sent)
             self._accept(batch, reply["generation"])
         except Exception as error:
             self._fail(batch, as_quorate_error(error))
+
+    def _hold_back(self, batch_size: int) -> None:
+        """Busy callers form two groups that take turns. The operations of the other group are prepared once it is complete."""
+        if len(self._runtime.jobs) > 1 and not self._held_back:
+            self._held_back = self._loop.call_later(HOLD_BACK_MAX, self._resume)
+            self._runtime.collect(self._previous_batch_size)
+        self._previous_batch_size = batch_size
+
+    def _resume(self) -> None:
+        if self._held_back:
+            self._held_back.cancel()
+        self._held_back = None
+        self._runtime.collect(1)
+        self._flush_soon()
 
     def _settle(self, reply: Any, sent: float) -> None:
         for kind, results in ("acquire", reply["acquired"]), ("release", reply["released"]):

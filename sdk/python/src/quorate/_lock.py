@@ -434,7 +434,7 @@ async def stop_after_delay(job: Job, wait: float) -> None:
 
 def node_name(key: str | int | uuid.UUID) -> str:
     """Escapes a key like Rust's `Locks`. This is a stored format: programs that disagree would not exclude each other."""
-    if isinstance(key, bool) or not isinstance(key, str | int | uuid.UUID):
+    if isinstance(key, bool) or not isinstance(key, (str, int, uuid.UUID)):
         raise TypeError(f"invalid lock key of type {type(key).__name__}: expected str, int or UUID")
     data = (key if isinstance(key, str) else str(int(key) if isinstance(key, int) else key)).encode()
     if len(data) > 255:

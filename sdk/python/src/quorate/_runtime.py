@@ -23,8 +23,6 @@ from ._threads import BatchingLoop, Event, native, unpatched
 
 # How long a deregistration is retried, and how long the process waits for it and for releases when it exits.
 STOP_WAIT = 5.0
-# How long new work may wait for an expected response, in order to share the next request and its commit.
-HOLD_BACK_MAX = 0.01
 
 
 def now() -> float:
@@ -76,7 +74,7 @@ class Runtime:
         self.jobs: set[Job] = set()
         self.pools: dict[object, Pool] = {}
         self._inbox: collections.deque[Callable[[], None]] = collections.deque()
-        self._held_back: asyncio.TimerHandle | None = None
+        self._wake_at = 1
         # Jobs outlive the caller's context, such as the span of a request.
         self._context = contextvars.Context()
         native.start_new_thread(self.loop.run_forever, ())
@@ -84,28 +82,14 @@ class Runtime:
     def submit(self, callback: Callable[[], None]) -> None:
         """Runs a callback on the background thread. Any thread may call this."""
         self._inbox.append(callback)
-        if not self._held_back:
+        if len(self._inbox) >= self._wake_at:
             self.loop.call_soon_threadsafe(self._drain, context=self._context)
 
-    @property
-    def is_holding_back(self) -> bool:
-        return bool(self._held_back)
-
-    def hold_back(self) -> None:
-        """Leaves the thread asleep until `resume`. Waking it for each caller would cost more than the work itself."""
-        if len(self.jobs) > 1 and not self._held_back:
-            self._held_back = self.loop.call_later(HOLD_BACK_MAX, self.resume)
-
-    def resume(self) -> None:
-        if self._held_back:
-            self._held_back.cancel()
+    def collect(self, count: int) -> None:
+        """Leaves the thread asleep until that many callbacks wait. Waking it for each would cost more than their work."""
+        self._wake_at = count
+        if len(self._inbox) >= count:
             self._drain()
-            # By then, the jobs that have just been stopped have begun their cleanup.
-            self.loop.call_soon(self._stop_holding_back)
-
-    def _stop_holding_back(self) -> None:
-        self._held_back = None
-        self._drain()
 
     def _drain(self) -> None:
         while self._inbox:
@@ -189,7 +173,7 @@ class Job:
             await self.done.wait_async(wait)
 
     def _create_task(self) -> None:
-        self._task = self._runtime.loop.create_task(self._main(), eager_start=True)
+        self._task = self._runtime.loop.create_task(self._main())
 
     def _cancel(self) -> None:
         if (delay := self.runs_until - now()) > 0:

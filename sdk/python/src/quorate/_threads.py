@@ -2,13 +2,14 @@
 
 import _socket
 import asyncio
+import collections
 import contextlib
 import importlib.util
-import inspect
 import math
 import selectors
 import socket
 import time
+import types
 from collections.abc import Callable
 from typing import Any
 
@@ -23,6 +24,11 @@ def unpatched(name: str) -> Any:
 
 
 native = unpatched("_thread")
+
+# How long threads wait for one that does not pass the wake-up on, as when it runs a signal handler.
+RELAY_TIMEOUT = 0.005
+# Each thread that is woken wakes the next. If all were woken together, all but one would sleep again for the interpreter lock.
+_relay: collections.deque[Any] = collections.deque()
 
 
 class Event:
@@ -41,7 +47,7 @@ class Event:
     def wait(self, timeout: float = math.inf) -> None:
         until = time.monotonic() + timeout
         while not self.is_set and (remaining := min(until - time.monotonic(), 3600)) > 0:
-            if inspect.isbuiltin(time.sleep):
+            if isinstance(time.sleep, types.BuiltinFunctionType):
                 self._block_thread(remaining)
             else:
                 self._block_greenlet(remaining)
@@ -68,10 +74,11 @@ class Event:
         lock = native.allocate_lock()
         lock.acquire()
         try:
-            self._add(lock, lock.release)
+            self._add(lock, lambda: _wake_thread(lock))
             lock.acquire(timeout=timeout)
         finally:
             self._wakers.pop(lock, None)
+            _wake_next_thread()
 
     def _block_greenlet(self, timeout: float) -> None:
         """A patched selector yields to other greenlets, and unlike a patched lock, another thread can wake it reliably."""
@@ -103,17 +110,66 @@ class Event:
 
 
 class BatchingLoop(asyncio.SelectorEventLoop):
-    """Wakes another event loop once for all callbacks of an iteration, because each wake-up passes on the interpreter lock."""
+    """Wakes other threads and event loops after each iteration, and as rarely as possible."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         super().__init__(selector)
         self._outbox: dict[asyncio.AbstractEventLoop, list[Callable[[], object]]] = {}
+        # The locks on which threads sleep: those of the next relay, and those of the latest.
+        self._next_relay: list[Any] = []
+        self._latest_relay: list[Any] = []
+        self._relay_timer: asyncio.TimerHandle | None = None
+
+    def relay(self, lock: Any) -> None:
+        if not self._next_relay:
+            self.call_soon(self._start_relay)
+        self._next_relay.append(lock)
 
     def send(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
         if loop not in self._outbox:
             self._outbox[loop] = []
             self.call_soon(lambda: _call_all(loop, self._outbox.pop(loop)))
         self._outbox[loop].append(callback)
+
+    def _start_relay(self) -> None:
+        self._finish_relay()
+        self._latest_relay, self._next_relay = self._next_relay, []
+        _relay.extend(self._latest_relay)
+        if len(self._latest_relay) > 1:
+            self._relay_timer = self.call_later(RELAY_TIMEOUT, self._finish_relay)
+        _wake_next_thread()
+
+    def _finish_relay(self) -> None:
+        """Releases every lock, because Ctrl-C can interrupt a thread after it has taken one from the relay."""
+        if self._relay_timer:
+            self._relay_timer.cancel()
+        _relay.clear()
+        while self._latest_relay:
+            _release(self._latest_relay.pop())
+
+
+def _wake_thread(lock: Any) -> None:
+    running = asyncio._get_running_loop()
+    if isinstance(running, BatchingLoop):
+        running.relay(lock)
+    else:
+        lock.release()
+
+
+def _wake_next_thread() -> None:
+    try:
+        lock = _relay.popleft()
+    except IndexError:
+        return
+    _release(lock)
+
+
+def _release(lock: Any) -> None:
+    try:
+        lock.release()
+    except RuntimeError:
+        # Both the relay and its end have released it.
+        return
 
 
 def call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
