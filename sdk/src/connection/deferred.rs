@@ -1,7 +1,8 @@
 //! Spawns the task that monitors something only if that lasts.
 //!
 //! Most locks are released within milliseconds, and a task would cost more than the lock. One task per client and delay
-//! starts all that are still needed after that delay, or as soon as the client starts closing.
+//! collects them for half of that delay. After the other half, or as soon as the client starts closing, it starts those
+//! that are still needed.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,10 @@ use std::{
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep_until},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::core::Core;
@@ -71,8 +75,12 @@ impl Core {
         drop(by_delay);
         let core = self.clone();
         let start_all = async move {
-            core.shutdown.run_until_cancelled(tokio::time::sleep(delay)).await;
+            let due = Instant::now() + delay;
+            core.shutdown.run_until_cancelled(sleep_until(due - delay / 2)).await;
             let tasks = core.deferred.0.lock().remove(&delay).unwrap_or_default();
+            if tasks.iter().any(|task| task.strong_count() > 0) {
+                core.shutdown.run_until_cancelled(sleep_until(due)).await;
+            }
             for task in tasks.iter().filter_map(Weak::upgrade) {
                 task.start();
             }

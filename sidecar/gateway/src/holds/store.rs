@@ -85,6 +85,9 @@ impl Store {
     /// Saves the client's current session, unless it is already stored. Cancel safe.
     pub(super) async fn add(&self, principal: &Principal, client: &Client) {
         let Some(session) = client.session().filter(SessionView::is_live) else { return };
+        if self.is_stored(session.id()) {
+            return;
+        }
         let Some(saved) = saved_session(client).filter(|saved| saved.id == session.id()) else { return };
         let new_file = || {
             self.remove_when_lost(&session);
@@ -95,6 +98,10 @@ impl Store {
         if pending.is_some() {
             self.flush(session.id(), pending).await;
         }
+    }
+
+    fn is_stored(&self, session: SessionId) -> bool {
+        self.files.lock().get(&session).is_some_and(|file| file.try_lock().is_ok_and(|pending| pending.is_none()))
     }
 
     /// Keeps the file of a session for as long as that lasts.
