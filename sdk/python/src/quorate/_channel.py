@@ -167,7 +167,8 @@ class Operations(Channel):
 
     def _hold_back(self, batch_size: int) -> None:
         """Busy callers form two groups that take turns. The operations of the other group are prepared once it is complete."""
-        if len(self._runtime.jobs) > 1 and not self._held_back:
+        # With few callers, waiting costs more than another request.
+        if batch_size > 1 and not self._held_back:
             self._held_back = self._loop.call_later(HOLD_BACK_MAX, self._resume)
             self._runtime.collect(self._previous_batch_size)
         self._previous_batch_size = batch_size

@@ -134,10 +134,11 @@ class BatchingLoop(asyncio.SelectorEventLoop):
     def _start_relay(self) -> None:
         self._finish_relay()
         self._latest_relay, self._next_relay = self._next_relay, []
-        _relay.extend(self._latest_relay)
-        if len(self._latest_relay) > 1:
+        first, *others = self._latest_relay
+        if others:
+            _relay.extend(others)
             self._relay_timer = self.call_later(RELAY_TIMEOUT, self._finish_relay)
-        _wake_next_thread()
+        _release(first)
 
     def _finish_relay(self) -> None:
         """Releases every lock, because Ctrl-C can interrupt a thread after it has taken one from the relay."""
