@@ -89,7 +89,7 @@ def test_reading_held_during_the_grant_does_not_lose_the_lock(
     with ThreadPoolExecutor() as pool:
         holder = pool.submit(hold)
         sidecar.wait_for_queue(path, 2)
-        monkeypatch.setattr("quorate._lock.now", clock_that_waits_for_the_grant)
+        monkeypatch.setattr("quorate._lease.now", clock_that_waits_for_the_grant)
         reason = lock.lost_reason
         finish.set()
         assert (reason, holder.exception()) == (None, None)

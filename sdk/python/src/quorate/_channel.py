@@ -6,7 +6,7 @@ import dataclasses
 import itertools
 import math
 import uuid
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from ._errors import QuorateError
@@ -94,17 +94,13 @@ class Operation:
     id: str
     item: object
     until: float
-    result: asyncio.Future[tuple[float, Any]]
+    # Receives the time from which the result's deadline counts. What it raises goes to `on_error`.
+    on_result: Callable[[float, Any], None]
+    on_error: Callable[[QuorateError], None]
     # Whether it needs a request of its own, because it may have made another invalid.
     is_alone: bool = False
     # Whether the request that carried it has succeeded.
     is_accepted: bool = False
-
-    def fail(self, error: QuorateError, code: str | None = None) -> None:
-        if not self.result.done():
-            own = QuorateError(str(error), code or error.code, error.reason)
-            own.__cause__ = error.__cause__
-            self.result.set_exception(own)
 
 
 class Operations(Channel):
@@ -124,16 +120,15 @@ class Operations(Channel):
         """Has the form of a UUID. A system call for each would pass the interpreter lock to another thread."""
         return f"{self._id_prefix}{next(self._ids):012x}"
 
-    async def call(self, kind: str, id: str, item: object, timeout: float) -> tuple[float, Any]:
-        """Fails like a single request. Returns the result, and the time from which its deadline counts."""
-        operation = self._queued[kind, id] = Operation(kind, id, item, now() + timeout, self._loop.create_future())
+    def start(self, operation: Operation) -> None:
+        """Calls one of the operation's callbacks later, unless it is abandoned. It fails like a single request."""
+        self._queued[operation.kind, operation.id] = operation
         self._set_timer(operation.until)
         self._flush_soon()
-        try:
-            return await operation.result
-        finally:
-            self._queued.pop((kind, id), None)
-            self._sent.pop((kind, id), None)
+
+    def abandon(self, kind: str, id: str) -> None:
+        self._queued.pop((kind, id), None)
+        self._sent.pop((kind, id), None)
 
     def _next_request(self) -> Coroutine[None, None, None] | None:
         if not self._queued and (self._requests or not self._sent):
@@ -159,7 +154,6 @@ class Operations(Channel):
             if batch and self._held_back:
                 # The sidecar can work on the next request while the callers are woken.
                 self._resume()
-                await asyncio.sleep(0)
             self._settle(reply, sent)
             self._accept(batch, reply["generation"])
         except Exception as error:
@@ -178,24 +172,27 @@ class Operations(Channel):
             self._held_back.cancel()
         self._held_back = None
         self._runtime.collect(1)
-        self._flush_soon()
+        self._flush()
 
     def _settle(self, reply: Any, sent: float) -> None:
         for kind, results in ("acquire", reply["acquired"]), ("release", reply["released"]):
             for result in results:
-                operation = self._sent.get((kind, result["id"]))
-                if operation and not operation.result.done():
-                    operation.result.set_result((sent, result))
+                if operation := self._sent.pop((kind, result["id"]), None):
+                    try:
+                        operation.on_result(sent, result)
+                    except Exception as error:
+                        operation.on_error(as_quorate_error(error))
         for failure in reply["failed"]:
             if operation := self._sent.get((failure["operation"], failure["id"])):
-                operation.fail(error_of(failure))
+                self._fail_operation(operation, error_of(failure))
 
     def _accept(self, batch: list[Operation], generation: str) -> None:
         if generation != self._generation:
             self._generation = generation
-            for operation in self._sent.values():
+            error = QuorateError("the sidecar has dropped a request during a pause or a restart", "outcome_unknown")
+            for operation in list(self._sent.values()):
                 if operation.is_accepted:
-                    operation.fail(QuorateError("the sidecar has dropped a request during a pause or a restart", "outcome_unknown"))
+                    self._fail_operation(operation, error)
         for operation in batch:
             operation.is_accepted = True
 
@@ -207,7 +204,7 @@ class Operations(Channel):
                 operation.is_alone = True
                 self._queued[key] = self._sent.pop(key)
             else:
-                operation.fail(error)
+                self._fail_operation(operation, error)
         # Operations that the sidecar cannot parse do not reach the channel.
         if is_rejected and batch:
             return
@@ -215,15 +212,22 @@ class Operations(Channel):
         was_sent = error.code != "unreachable"
         if was_sent:
             self._restart()
-        for operation in self._sent.values():
+        for operation in list(self._sent.values()):
             if was_sent or operation.is_accepted:
-                operation.fail(error, None if error.code == "unauthenticated" else "outcome_unknown")
+                self._fail_operation(operation, error, None if error.code == "unauthenticated" else "outcome_unknown")
+
+    def _fail_operation(self, operation: Operation, error: QuorateError, code: str | None = None) -> None:
+        key = operation.kind, operation.id
+        if (self._sent.get(key) or self._queued.get(key)) is operation:
+            self.abandon(*key)
+            own = QuorateError(str(error), code or error.code, error.reason)
+            own.__cause__ = error.__cause__
+            operation.on_error(own)
 
     def _on_timer(self, time: float) -> float:
         for operations, code in (self._queued, "unreachable"), (self._sent, "outcome_unknown"):
-            for operation in operations.values():
-                if operation.until <= time:
-                    operation.fail(self._sidecar.no_response("locks/batch", TimeoutError(), code))
+            for operation in [operation for operation in operations.values() if operation.until <= time]:
+                self._fail_operation(operation, self._sidecar.no_response("locks/batch", TimeoutError(), code))
         pending = itertools.chain(self._queued.values(), self._sent.values())
         return min((operation.until for operation in pending if operation.until > time), default=math.inf)
 

@@ -10,7 +10,8 @@ from types import EllipsisType
 from typing import Any
 
 from ._channel import Channels
-from ._lock import RELEASE_DELAY, Lease, Lock, node_name
+from ._lease import Lease
+from ._lock import RELEASE_DELAY, Lock, node_name
 from ._registration import Registration
 from ._settings import Settings
 from ._sidecar import File, Sidecar, variable

@@ -1,4 +1,4 @@
-"""Locks and leadership. `Lease` is the protocol, and `Lock` ties it to the body of a `with` statement."""
+"""Ties the lease of a lock or a leadership to the body of a `with` statement."""
 
 import asyncio
 import contextlib
@@ -11,15 +11,13 @@ import sys
 import threading
 import uuid
 import weakref
-from collections.abc import Callable
 from typing import Any
 
-from ._channel import Channels, Operations, Renewals
-from ._errors import LockBusyError, LockLostError, LockNestedError, LockRejectedError, LockUnavailableError, QuorateError
+from ._errors import LockLostError, LockNestedError, LockUnavailableError
 from ._interruption import is_interruption
+from ._lease import Lease, LeaseJob
 from ._runtime import Job, log, now
-from ._sidecar import backoff
-from ._threads import Event, call_soon
+from ._threads import call_soon
 
 # How long a lock is kept by default after a body that was interrupted.
 RELEASE_DELAY = 0.5
@@ -31,8 +29,6 @@ TIMER_MAX = 0.25
 CLEANUP_WAIT = 1.0
 CANCEL_INTERVAL = 0.1
 CANCELLATIONS_PER_WARNING = 100
-# Stands for a wait without a limit.
-WAIT_MAX = 1e9
 ESCAPED = re.compile(rb"[^A-Za-z0-9_-]")
 
 _enclosing: contextvars.ContextVar[tuple[Lock, ...]] = contextvars.ContextVar("quorate_locks", default=())
@@ -76,7 +72,7 @@ class Lock:
         self._lease = lease
         self._release_delay = release_delay
         self._earlier_error: BaseException | None = None
-        self._job: Job | None = None
+        self._job: LeaseJob | None = None
         self._task: asyncio.Task[Any] | None = None
         self._owner: object = None
         self._timer: asyncio.TimerHandle | None = None
@@ -196,7 +192,7 @@ class Lock:
         self._owner = (asyncio._get_running_loop() and asyncio.current_task()) or threading.current_thread()
         if any(outer.path == self.path and outer._owner is self._owner and outer.held for outer in _enclosing.get()):
             raise LockNestedError(f"cannot acquire {self.path}: the caller holds it already, and it is not reentrant", self.path)
-        self._task, self._job = task, Job(self._lease.hold, self._lease.release)
+        self._task, self._job = task, LeaseJob(self._lease)
         return self._job
 
     def _begin(self, job: Job) -> Lock:
@@ -239,7 +235,7 @@ class Lock:
         self._earlier_error = None
         self._was_held_at_end = self._lease.remaining() > 0
         if self._was_held_at_end and self._job.runs_until > now() and not self._job.is_inherited:
-            Job(self._lease.confirm).start()
+            self._job.confirm()
         self._has_ended = self._job.stops_at_exit = True
         if self._timer:
             self._timer.cancel()
@@ -292,122 +288,6 @@ def _check_deadlines(pid: int) -> None:
     soon = now() + TIMER_MAX if os.getpid() == pid else math.inf
     for lock in [lock for lock in _watched[loop].copy() if lock._lease.deadline <= soon]:
         lock._watch()
-
-
-class Lease:
-    """Acquires, renews and releases on the background thread. Any thread may call `remaining`."""
-
-    _operations: Operations
-    _renewals: Renewals
-
-    def __init__(self, channels: Channels, path: str, kind: str, wait: float | None, ttl: float, holder: dict[str, Any]) -> None:
-        if not 0 < ttl < math.inf or not (wait is None or wait >= 0):
-            raise ValueError(f"invalid ttl={ttl} or wait={wait} for {path}: expected a positive number of seconds")
-        self.path, self.ttl, self.token = path, ttl, 0
-        self.lost_reason: str | None = None
-        self.has_outlasted_work = False
-        self.lost = Event()
-        self.on_loss: Callable[[], None] | None = None
-        self._channels, self._sidecar = channels, channels.sidecar
-        self._wait = math.inf if wait is None else wait
-        self._request = {"path": path, "kind": kind, "ttl_ms": math.ceil(ttl * 1000), "holder": holder}
-        self.id = ""
-        self.deadline = self.renew_at = self.leeway = 0.0
-        self._work_ended_at = math.inf
-        self._may_be_queued = False
-
-    def remaining(self) -> float:
-        # The token is read first, because the grant can arrive in between.
-        is_granted, remaining = self.token, self.deadline - now()
-        if remaining <= 0 and is_granted:
-            self.lose("expired")
-        return 0 if self.lost_reason else max(remaining, 0)
-
-    async def hold(self, job: Job) -> None:
-        self._operations, self._renewals = self._channels.current()
-        await self._acquire()
-        self._renewals.add(self)
-        try:
-            job.set_ready()
-            # Even after a loss, the work may not have stopped yet, so the release waits for the end of the body.
-            await asyncio.Future()
-        finally:
-            self._renewals.remove(self)
-
-    def extend(self, grant: Any, sent: float) -> None:
-        if grant["token"] == self.token:
-            self.has_outlasted_work |= sent >= self._work_ended_at
-            if self.remaining():
-                self.deadline = max(self.deadline, sent + grant["valid_for_ms"] / 1000)
-
-    async def confirm(self, job: Job) -> None:
-        """Checks that the lock has outlasted the work, as an immediate release would.
-
-        Without this proof, a loss that is reported during the release delay may have happened during the work.
-        """
-        self._work_ended_at = now()
-        self._renewals.renew_now(self)
-
-    async def release(self) -> None:
-        until, pauses, is_repeat = now() + self.ttl, backoff(), False
-        while self._may_be_queued:
-            try:
-                _, reply = await self._operations.call("release", self.id, self.id, self.ttl / 2)
-            except QuorateError as error:
-                if now() >= until or not self._sidecar.is_temporary(error):
-                    raise QuorateError(f"cannot release {self.path}, which is left to expire: {error}", error.code) from error
-                is_repeat |= error.code == "outcome_unknown"
-                await self._sidecar.pause(error, pauses, until)
-                continue
-            # Within the deadline, this is a loss that no renewal has reported yet, such as an eviction.
-            if not reply["held"] and not is_repeat and now() < self.deadline:
-                self.lose("unknown")
-            return
-
-    async def _acquire(self) -> None:
-        until, give_up_at, pauses = now() + self._wait, now() + (self._wait or 3), backoff()
-        self.id = self._operations.new_id()
-        while True:
-            try:
-                return await self._request_grant(max(until - now(), 0), max(give_up_at - now(), 0) + 2)
-            except QuorateError as error:
-                if error.code == "lock_busy" and now() >= until:
-                    message = f"cannot acquire {self.path}: another holder still has it after {self._wait:g} s; retry, or wait longer"
-                    raise LockBusyError(message, self.path) from None
-                message = str(error) if str(error).startswith("cannot acquire") else f"cannot acquire {self.path}: {error}"
-                if error.code == "lock_lost":
-                    self.id, self._may_be_queued = self._operations.new_id(), False
-                elif error.code != "lock_busy" and not self._sidecar.is_temporary(error):
-                    raise LockRejectedError(message, self.path) from error
-                if now() >= give_up_at:
-                    failure = LockRejectedError if error.code == "unauthenticated" else LockUnavailableError
-                    raise failure(message, self.path) from error
-                await self._sidecar.pause(error, pauses, give_up_at)
-
-    async def _request_grant(self, wait: float, timeout: float) -> None:
-        was_queued, self._may_be_queued = self._may_be_queued, True
-        try:
-            body = {**self._request, "id": self.id, "wait_ms": math.ceil(min(wait, WAIT_MAX) * 1000)}
-            sent, grant = await self._operations.call("acquire", self.id, body, timeout)
-        except QuorateError as error:
-            # A request that waits can also fail with 401, when its token is revoked.
-            self._may_be_queued = error.code in ("outcome_unknown", "unauthenticated") or (was_queued and error.code != "lock_busy")
-            raise
-        deadline, ttl = sent + grant["valid_for_ms"] / 1000, grant["ttl_ms"] / 1000
-        # A repeat of the request extends the deadline, whereas work that starts now could be interrupted.
-        if deadline - now() < ttl / 3:
-            raise QuorateError("the grant arrived too late to be used")
-        if ttl < self.ttl:
-            self._sidecar.warn("ttl", f"the sidecar shortened the TTL of {self.path} from {self.ttl:g} s to {ttl:g} s")
-        # The token comes last, because `remaining` takes it as the start of the lease.
-        self.deadline, self.ttl, self.token = deadline, ttl, grant["token"]
-
-    def lose(self, reason: str) -> None:
-        if not self.lost_reason:
-            self.lost_reason = reason
-            self.lost.set()
-            if on_loss := self.on_loss:
-                on_loss()
 
 
 async def stop_after_delay(job: Job, wait: float) -> None:

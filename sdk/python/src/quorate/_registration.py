@@ -7,7 +7,7 @@ from typing import Any
 
 from ._background import Background
 from ._errors import QuorateError
-from ._runtime import STOP_WAIT, Job, log, now
+from ._runtime import STOP_WAIT, Job, TaskJob, log, now
 from ._sidecar import Sidecar, backoff
 from ._sigterm import stop_on_sigterm
 
@@ -28,7 +28,7 @@ class Registration(Background):
 
     def _create_job(self) -> Job:
         worker = uuid.uuid4().hex
-        job = Job(lambda job: self._register(job, worker), lambda: self._deregister(worker))
+        job = TaskJob(lambda job: self._register(job, worker), lambda: self._deregister(worker))
         if self._drain is not None:
             stop_on_sigterm(job, self._drain)
         return job

@@ -1,9 +1,10 @@
 """Runs all requests on one background thread per process, which is a real thread also under gevent.
 
-The protocol is written once, as coroutines on that thread's event loop. Blocking and asyncio callers only differ in how
+The protocol is written once, on that thread's event loop. Blocking and asyncio callers only differ in how
 they wait for a result, and neither can delay a renewal by blocking its own thread.
 """
 
+import abc
 import asyncio
 import atexit
 import collections
@@ -123,21 +124,25 @@ def runtime() -> Runtime:
     return _runtimes[pid]
 
 
-class Job:
-    """Runs `run` in the background until it is stopped, and then `cleanup`, which nothing cancels."""
+class Job(abc.ABC):
+    """Runs in the background until it is stopped or fails, and then cleans up, which nothing cancels."""
 
-    def __init__(self, run: Callable[[Job], Awaitable[None]], cleanup: Callable[[], Awaitable[None]] | None = None) -> None:
+    def __init__(self) -> None:
         self.ready = Event()
         self.done = Event()
         self.stops_at_exit = True
-        # `run` continues until this time, even if the job is stopped or the process exits earlier.
+        # The job continues until this time, even if it is stopped or the process exits earlier.
         self.runs_until = 0.0
-        self._run, self._cleanup = run, cleanup
-        self._runtime = runtime()
         self.is_stopped = False
+        self._runtime = runtime()
         self._error: Exception | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._is_cancellable = False
+
+    @abc.abstractmethod
+    def _on_start(self) -> None: ...
+
+    @abc.abstractmethod
+    def _on_stop(self) -> None:
+        """Can be called repeatedly, and after the job has failed."""
 
     @property
     def is_inherited(self) -> bool:
@@ -146,7 +151,7 @@ class Job:
 
     def start(self) -> None:
         self._runtime.jobs.add(self)
-        self._runtime.submit(self._create_task)
+        self._runtime.submit(self._on_start)
 
     def set_ready(self, error: Exception | None = None) -> None:
         if not self.ready.is_set:
@@ -162,7 +167,7 @@ class Job:
         """Stops the job, which does not depend on the caller from here on, and waits up to `wait` for its cleanup."""
         if not self.is_inherited:
             self.is_stopped = True
-            self._runtime.submit(self._cancel)
+            self._runtime.submit(self._stop_when_due)
             # The garbage collector can close an application's generator on any thread, and this one must keep renewing.
             if wait and asyncio._get_running_loop() is not self._runtime.loop:
                 self.done.wait(wait)
@@ -172,13 +177,31 @@ class Job:
         if not self.is_inherited:
             await self.done.wait_async(wait)
 
-    def _create_task(self) -> None:
+    def _stop_when_due(self) -> None:
+        if (delay := self.runs_until - now()) > 0:
+            self._runtime.loop.call_later(delay, self._stop_when_due)
+        else:
+            self._on_stop()
+
+    def _finish(self) -> None:
+        self._runtime.jobs.discard(self)
+        self.done.set()
+
+
+class TaskJob(Job):
+    """Runs `run` as a task, and then `cleanup`."""
+
+    def __init__(self, run: Callable[[Job], Awaitable[None]], cleanup: Callable[[], Awaitable[None]] | None = None) -> None:
+        super().__init__()
+        self._run, self._cleanup = run, cleanup
+        self._task: asyncio.Task[None] | None = None
+        self._is_cancellable = False
+
+    def _on_start(self) -> None:
         self._task = self._runtime.loop.create_task(self._main())
 
-    def _cancel(self) -> None:
-        if (delay := self.runs_until - now()) > 0:
-            self._runtime.loop.call_later(delay, self._cancel)
-        elif self._task and self._is_cancellable:
+    def _on_stop(self) -> None:
+        if self._task and self._is_cancellable:
             self._is_cancellable = False
             self._task.cancel()
 
@@ -200,8 +223,7 @@ class Job:
                 await self._cleanup()
             except Exception as error:
                 log(str(error))
-        self._runtime.jobs.discard(self)
-        self.done.set()
+        self._finish()
 
 
 @atexit.register

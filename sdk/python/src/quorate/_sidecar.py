@@ -108,8 +108,12 @@ class Sidecar:
 
     async def pause(self, error: QuorateError, pauses: Iterator[float], until: float) -> None:
         """Waits before a retry."""
+        await asyncio.sleep(self.retry_delay(error, pauses, until))
+
+    def retry_delay(self, error: QuorateError, pauses: Iterator[float], until: float) -> float:
+        """Warns of a retry, and returns the time until then."""
         self.warn(error.code, f"retrying: {error}")
-        await asyncio.sleep(max(0, min(next(pauses), until - now())))
+        return max(0, min(next(pauses), until - now()))
 
     def _pool(self) -> Pool:
         pools = runtime().pools

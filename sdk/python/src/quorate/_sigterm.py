@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from types import FrameType
 
-from ._runtime import STOP_WAIT, Job
+from ._runtime import STOP_WAIT, Job, TaskJob
 
 # The registrations that SIGTERM stops, with their drain times.
 _drains: dict[Job, float] = {}
@@ -34,7 +34,7 @@ class Handler:
         # A registration that started during the drain must not delay the signal again, or the process might never exit.
         if drains and not self._is_delaying and self._can_delay():
             self._is_delaying = True
-            Job(lambda _: _repeat_signal_after(drains)).start()
+            TaskJob(lambda _: _repeat_signal_after(drains)).start()
         else:
             self._is_delaying = False
             self._wrapped(number, frame)

@@ -11,7 +11,7 @@ from typing import Any
 
 from ._background import Background
 from ._errors import QuorateError
-from ._runtime import Job, now
+from ._runtime import Job, TaskJob, now
 from ._sidecar import Sidecar, backoff, without_none
 
 POLL_WAIT = 20
@@ -65,7 +65,7 @@ class View[State](Background):
 
     def _resume(self, inherited: Job) -> Job:
         """Replaces the job after a fork, which threads do not survive."""
-        candidate = Job(lambda job: self._follow(job, give_up_at=None))
+        candidate = TaskJob(lambda job: self._follow(job, give_up_at=None))
         self._wait_until = now() + RESUME_WAIT
         # `setdefault` is atomic, so one thread starts the job, without a mutex that another fork could leave locked.
         job = self._successors.setdefault((os.getpid(), inherited), candidate)
@@ -76,7 +76,7 @@ class View[State](Background):
         return job
 
     def _create_job(self) -> Job:
-        return Job(lambda job: self._follow(job, now() + self._wait))
+        return TaskJob(lambda job: self._follow(job, now() + self._wait))
 
     async def _follow(self, job: Job, give_up_at: float | None) -> None:
         position: dict[str, Any] = {}
