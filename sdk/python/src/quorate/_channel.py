@@ -34,7 +34,7 @@ class Channel(abc.ABC):
     """A sequence of `locks/batch` requests, each of which can carry the results of earlier ones."""
 
     def __init__(self, sidecar: Sidecar) -> None:
-        self._sidecar, self._loop = sidecar, asyncio.get_running_loop()
+        self._sidecar, self._loop = sidecar, runtime().loop
         self._name = uuid.uuid4().hex
         self._requests: set[asyncio.Task[None]] = set()
         self._is_flush_due = False
@@ -51,19 +51,22 @@ class Channel(abc.ABC):
     def _flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._loop.call_soon(self._flush)
+            self._loop.defer(self._flush)
 
     def _flush(self) -> None:
         self._is_flush_due = False
         while len(self._requests) < REQUESTS_MAX and (request := self._next_request()):
-            task = self._loop.create_task(request, eager_start=True)
-            self._requests.add(task)
-            task.add_done_callback(self._on_response)
+            self._loop.create_task(self._run(request), eager_start=True)
 
-    def _on_response(self, task: asyncio.Task[None]) -> None:
-        self._requests.discard(task)
-        if not self._is_flush_due:
-            self._flush()
+    async def _run(self, request: Coroutine[None, None, None]) -> None:
+        task = asyncio.current_task()
+        assert task
+        self._requests.add(task)
+        try:
+            await request
+        finally:
+            self._requests.discard(task)
+            self._flush_soon()
 
     def _restart(self) -> None:
         """Abandons the channel after a failed request, whose response may have had the results of any other."""

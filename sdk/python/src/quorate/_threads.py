@@ -114,21 +114,34 @@ class BatchingLoop(asyncio.SelectorEventLoop):
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         super().__init__(selector)
+        self._deferred: collections.deque[Callable[[], object]] = collections.deque()
         self._outbox: dict[asyncio.AbstractEventLoop, list[Callable[[], object]]] = {}
         # The locks on which threads sleep: those of the next relay, and those of the latest.
         self._next_relay: list[Any] = []
         self._latest_relay: list[Any] = []
         self._relay_timer: asyncio.TimerHandle | None = None
 
+    def defer(self, callback: Callable[[], object]) -> None:
+        """Runs a callback at the end of this iteration. `call_soon` would poll the sockets first."""
+        self._deferred.append(callback)
+
+    def _run_once(self) -> None:
+        super()._run_once()  # type: ignore[misc]
+        while self._deferred:
+            try:
+                self._deferred.popleft()()
+            except Exception as error:
+                self.call_exception_handler({"message": "a deferred callback failed", "exception": error})
+
     def relay(self, lock: Any) -> None:
         if not self._next_relay:
-            self.call_soon(self._start_relay)
+            self.defer(self._start_relay)
         self._next_relay.append(lock)
 
     def send(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
         if loop not in self._outbox:
             self._outbox[loop] = []
-            self.call_soon(lambda: _call_all(loop, self._outbox.pop(loop)))
+            self.defer(lambda: _call_all(loop, self._outbox.pop(loop)))
         self._outbox[loop].append(callback)
 
     def _start_relay(self) -> None:

@@ -58,7 +58,7 @@ pub(super) enum Outcome {
     Acquire(String, Result<Promise, ApiError>),
     Renew(String, Result<Promise, ApiError>),
     Release(String, Result<bool, ApiError>),
-    /// An acquisition has reached the queue. The response lets a caller send what it has held back meanwhile.
+    /// A request's last acquisition has reached the queue. The response lets a caller send what it has held back meanwhile.
     Queued,
 }
 
@@ -164,10 +164,13 @@ impl Turn {
             () = sleep(wait) => None,
         };
         let mut outcomes = Vec::from_iter(first);
+        if !outcomes.is_empty() {
+            take_ready(running, &mut outcomes);
+        }
         if !outcomes.is_empty() && !running.is_empty() {
-            // The other holds of the same commit are about to run.
+            // The other holds of the same commit may be about to run.
             yield_now().await;
-            outcomes.extend(running.ready_chunks(OPERATIONS_MAX).next().now_or_never().flatten().unwrap_or_default());
+            take_ready(running, &mut outcomes);
         }
         for outcome in &outcomes {
             if let Outcome::Renew(id, _) = outcome {
@@ -178,4 +181,9 @@ impl Turn {
         *self.home = Some(self.operations);
         (generation, outcomes)
     }
+}
+
+fn take_ready(running: &mut FuturesUnordered<BoxFuture<'static, Outcome>>, outcomes: &mut Vec<Outcome>) {
+    let ready = std::iter::from_fn(|| running.next().now_or_never().flatten());
+    outcomes.extend(ready.take(OPERATIONS_MAX - outcomes.len()));
 }
