@@ -151,8 +151,8 @@ class Lease {
   async waitForDelay() {
     // Without proof that the lock has outlasted the work, a loss that is reported during the delay may have happened earlier.
     this.#workEndedAt = now();
+    // The proof is the next regular renewal, because a sidecar notices no eviction directly after the grant.
     this.#renewals.add(this, this.#workEndedAt);
-    this.#renewals.renewNow(this);
     await new Promise((resolve) => after(this.delayMs, () => resolve(undefined)));
   }
 

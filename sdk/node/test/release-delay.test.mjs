@@ -117,6 +117,18 @@ describe('the release delay', { concurrency: 4, timeout: 120_000 }, () => {
     await kept();
   });
 
+  test('reports an eviction directly after the grant', async (t) => {
+    const client = connect(t, member);
+    /** @param {Lock} lock */
+    async function work({ path, token }) {
+      await member.api('locks/evict', { path, token });
+      throw timeout();
+    }
+    for (const key of ['a', 'b', 'c', 'd', 'e']) {
+      await assert.rejects(client.lock('evicted-early', key, work, PATIENT), { kind: 'interrupted' });
+    }
+  });
+
   test('does not let a later loss replace the result, but reports an earlier one', async (t) => {
     const client = connect(t, member);
     const evict = (/** @type {Lock} */ { path, token }) => member.api('locks/evict', { path, token });

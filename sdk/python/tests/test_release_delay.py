@@ -154,6 +154,13 @@ def test_loss_just_before_the_delay_is_reported(client: Client, sidecar: Sidecar
         raise TimeoutError
 
 
+def test_eviction_directly_after_the_grant_is_reported(client: Client, sidecar: Sidecar, path: str) -> None:
+    for key in range(5):
+        with pytest.raises(quorate.LockLostError), client.lock(path, key, ttl=40) as lock:
+            sidecar.post("locks/evict", path=lock.path, token=lock.token)
+            raise TimeoutError
+
+
 def test_loss_is_reported_without_the_delay(own_sidecar: Sidecar, programs: Programs) -> None:
     source = f"""
         try:

@@ -103,7 +103,7 @@ class LeaseJob(Job):
 
         def renew() -> None:
             self._lease.work_ended_at = now()
-            self._renewals.renew_now(self._lease)
+            self._renewals.confirm(self._lease)
 
         self._runtime.submit(renew)
 

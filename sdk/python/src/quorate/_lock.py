@@ -44,7 +44,7 @@ class Lock:
     In both cases, the statement then raises `LockLostError`, also if the body has finished or raised another exception.
 
     Only Ctrl-C and a cancellation from outside propagate instead, and the loss is then logged.
-    A loss after the body, during the release delay, is not reported.
+    A loss during the release delay is not reported once a renewal has shown that the lock has outlasted the body.
 
     An `async with` body has one second to clean up after a loss. The library then cancels it every 0.1 s and warns
     every 10 s until it stops, because code that catches `CancelledError` can absorb a cancellation.
