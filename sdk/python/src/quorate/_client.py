@@ -164,7 +164,8 @@ class Client:
         return Settings(self._sidecar, wait, {"at": application, "profile": profile or None})
 
     def _holder(self, name: str, address: str | None) -> dict[str, Any]:
-        return {"name": name, "host": self._host or None, "pid": os.getpid(), "address": address}
+        holder = {"name": name, "host": self._host or None, "pid": os.getpid()}
+        return holder if address is None else holder | {"address": address}
 
 
 def default_ttl() -> float:

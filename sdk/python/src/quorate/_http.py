@@ -6,10 +6,10 @@ General-purpose clients take several times the processor time, and applications 
 import _socket
 import asyncio
 import contextlib
+import functools
 import ssl
 from asyncio.staggered import staggered_race
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._threads import Event, native
@@ -89,7 +89,7 @@ class Pool:
 
     async def _race(self, addresses: list[Any], tls: ssl.SSLContext | None) -> Connection:
         """Staggers the attempts as in RFC 8305. `open_connection` can do so too, but it would use an executor and a patched socket."""
-        attempts = [partial(self._open, address, tls) for address in addresses]
+        attempts = [functools.partial(self._open, address, tls) for address in addresses]
         connection, _, errors = await staggered_race(attempts, ATTEMPT_DELAY)
         if isinstance(connection, Connection):
             return connection
@@ -137,14 +137,14 @@ class Connection:
     def close(self) -> None:
         self._writer.transport.abort()
 
-    async def _read_head(self) -> tuple[int, dict[bytes, bytes]]:
+    async def _read_head(self) -> tuple[int, Mapping[bytes, bytes]]:
         """Skips interim responses, which a proxy can send without being asked."""
         while True:
             status, headers = parse_head(await self._reader.readuntil(b"\r\n\r\n"))
             if status >= 200:
                 return status, headers
 
-    async def _read_body(self, headers: dict[bytes, bytes]) -> bytes:
+    async def _read_body(self, headers: Mapping[bytes, bytes]) -> bytes:
         if headers.get(b"transfer-encoding") == b"chunked":
             return await self._read_chunks()
         if b"content-length" in headers:
@@ -160,7 +160,9 @@ class Connection:
         return b"".join(chunks)
 
 
-def parse_head(head: bytes) -> tuple[int, dict[bytes, bytes]]:
+# Most responses repeat an earlier head, because its date has whole seconds.
+@functools.lru_cache(maxsize=16)
+def parse_head(head: bytes) -> tuple[int, Mapping[bytes, bytes]]:
     if not head.startswith(b"HTTP/1."):
         raise ValueError("the response is not HTTP/1")
     status_line, *lines = head.lower().rstrip().split(b"\r\n")

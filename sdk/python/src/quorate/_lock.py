@@ -165,7 +165,7 @@ class Lock:
             loop.call_later(TIMER_MAX, _check_deadlines, os.getpid(), context=contextvars.Context())
         self._peers = _watched[loop]
         self._peers.add(self)
-        if self.remaining <= TIMER_MAX:
+        if self._lease.remaining() <= TIMER_MAX:
             loop.call_soon(self._watch)
         return self
 

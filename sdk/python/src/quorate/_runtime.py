@@ -60,6 +60,13 @@ else:
         _selector_cls = _select.poll
         _EVENT_READ = _select.POLLIN
         _EVENT_WRITE = _select.POLLOUT
+        _had_events = False
+
+        def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+            """Lets the tasks that an event has woken run before the next poll, which would give up the interpreter lock."""
+            events = [] if self._had_events and timeout == 0 else super().select(timeout)
+            self._had_events = bool(events)
+            return events
 
 
 class BackgroundLoop(BatchingLoop):
@@ -166,16 +173,19 @@ class Job(abc.ABC):
     def stop(self, wait: float = 0) -> None:
         """Stops the job, which does not depend on the caller from here on, and waits up to `wait` for its cleanup."""
         if not self.is_inherited:
-            self.is_stopped = True
-            self._runtime.submit(self._stop_when_due)
+            self._request_stop()
             # The garbage collector can close an application's generator on any thread, and this one must keep renewing.
             if wait and asyncio._get_running_loop() is not self._runtime.loop:
                 self.done.wait(wait)
 
     async def stop_async(self, wait: float) -> None:
-        self.stop()
         if not self.is_inherited:
+            self._request_stop()
             await self.done.wait_async(wait)
+
+    def _request_stop(self) -> None:
+        self.is_stopped = True
+        self._runtime.submit(self._stop_when_due)
 
     def _stop_when_due(self) -> None:
         if (delay := self.runs_until - now()) > 0:

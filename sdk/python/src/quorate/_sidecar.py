@@ -20,6 +20,7 @@ from ._runtime import log, now, runtime
 from ._spelling import reject_misspellings
 
 WARNING_INTERVAL = 10.0
+JSON = json.JSONEncoder(separators=(",", ":"))
 
 File = str | os.PathLike[str]
 
@@ -125,12 +126,12 @@ class Sidecar:
     def _encode(self, route: str, body: dict[str, Any] | None, query: dict[str, Any] | None) -> bytes:
         target = f"/api/v1/{route}?{urllib.parse.urlencode(query)}" if query else f"/api/v1/{route}"
         # The JSON is ASCII, so its length in characters is its length in bytes.
-        content = json.dumps(without_none(body)) if body else ""
-        headers = {"Host": self._authority, "Content-Type": "application/json", "Content-Length": len(content), **self._authorization()}
-        head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        content = JSON.encode(without_none(body)) if body else ""
+        head = f"Host: {self._authority}\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n{self._authorization()}"
         return f"{'POST' if body else 'GET'} {target} HTTP/1.1\r\n{head}\r\n{content}".encode()
 
-    def _authorization(self) -> dict[str, str]:
+    def _authorization(self) -> str:
+        """Returns the line of the header, if there are credentials."""
         try:
             token = Path(self._token_file).read_text("utf-8") if self._token_file else self._token
         except OSError as error:
@@ -141,11 +142,11 @@ class Sidecar:
             # The original error holds the contents of the file.
             raise QuorateError(message, "unauthenticated") from None
         if token is None:
-            return {"Authorization": f"Basic {base64.b64encode(self._user.encode()).decode()}"} if self._user else {}
+            return f"Authorization: Basic {base64.b64encode(self._user.encode()).decode()}\r\n" if self._user else ""
         # A line break would end the header.
         if not re.fullmatch("[!-~]+", token.strip()):
             raise QuorateError("invalid token: expected printable ASCII characters without spaces", "unauthenticated")
-        return {"Authorization": f"Bearer {token.strip()}"}
+        return f"Authorization: Bearer {token.strip()}\r\n"
 
     def _ssl_context(self) -> ssl.SSLContext | None:
         if not self._tls:
