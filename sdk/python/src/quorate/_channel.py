@@ -22,6 +22,8 @@ TIMEOUT = 15.0
 HOLD_BACK_MAX = 0.01
 # This many acquisitions with the longest paths fit into a request.
 OPERATIONS_MAX = 48
+# This many operations are not worth splitting between two requests.
+GROUP_MIN = 8
 # This many renewals are below 16 KiB, which a sidecar accepts even while it is short of memory.
 RENEWALS_MAX = 256
 # Short work needs no renewal.
@@ -138,12 +140,19 @@ class Operations(Channel):
             return None
         if self._held_back and len(self._queued) < OPERATIONS_MAX:
             return None
-        batch = list(itertools.islice(self._queued.values(), OPERATIONS_MAX))
+        batch = list(itertools.islice(self._queued.values(), self._batch_size_max()))
         batch = [operation for operation in batch if operation.is_alone][:1] or batch
         for operation in batch:
             key = operation.kind, operation.id
             self._sent[key] = self._queued.pop(key)
         return self._exchange(batch)
+
+    def _batch_size_max(self) -> int:
+        """Keeps the two groups of busy callers equal. The sidecar would otherwise be idle while the larger one is woken."""
+        if not self._requests:
+            return OPERATIONS_MAX
+        half = math.ceil((len(self._queued) + self._previous_batch_size) / 2)
+        return min(max(half, GROUP_MIN), OPERATIONS_MAX)
 
     async def _exchange(self, batch: list[Operation]) -> None:
         sent = now()
