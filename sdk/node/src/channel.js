@@ -275,7 +275,7 @@ class Renewals {
     this.#leases.set(lease.id, { lease, renewAt: time + TICK_MS / 2, leewayMs: 0 });
     this.#channel.setBusy(true);
     if (lease.deadline - time > 4 * TICK_MS) return;
-    this.#renewNow(lease);
+    this.renewNow(lease);
     lease.watchDeadline();
   }
 
@@ -287,7 +287,7 @@ class Renewals {
   }
 
   /** @param {Renewable} lease */
-  #renewNow(lease) {
+  renewNow(lease) {
     this.#due.add(lease);
     this.#channel.flushSoon();
   }
@@ -305,7 +305,7 @@ class Renewals {
         // A longer period would leave less of the TTL for a restart of the sidecar, or for a blocked event loop.
         const periodMs = Math.min(lease.ttlMs / 10, remaining / 3);
         [entry.renewAt, entry.leewayMs] = [time + periodMs - TICK_MS / 2, periodMs / 2];
-        this.#renewNow(lease);
+        this.renewNow(lease);
       }
     }
   }

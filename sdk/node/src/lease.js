@@ -38,6 +38,7 @@ class Lease {
   #keptUntil = 0;
   #workEndedAt = Infinity;
   #hasOutlastedWork = false;
+  #isRenewed = false;
   #cancelTimer = () => {};
   /** @type {AbortController | undefined} It is expensive, so it is created for work that uses it. */
   #work;
@@ -151,8 +152,9 @@ class Lease {
   async waitForDelay() {
     // Without proof that the lock has outlasted the work, a loss that is reported during the delay may have happened earlier.
     this.#workEndedAt = now();
-    // The proof is the next regular renewal, because a sidecar notices no eviction directly after the grant.
     this.#renewals.add(this, this.#workEndedAt);
+    // A sidecar notices no eviction directly after the grant, so the first renewal is not brought forward.
+    if (this.#isRenewed) this.#renewals.renewNow(this);
     await new Promise((resolve) => after(this.delayMs, () => resolve(undefined)));
   }
 
@@ -163,6 +165,7 @@ class Lease {
    */
   extend(grant, sent, received) {
     if (grant.token !== this.token) return;
+    this.#isRenewed = true;
     this.#hasOutlastedWork ||= sent >= this.#workEndedAt;
     if (received < this.deadline) this.deadline = Math.max(this.deadline, sent + grant.valid_for_ms);
   }

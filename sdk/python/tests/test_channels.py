@@ -12,7 +12,7 @@ import pytest
 from processes import Programs, Sidecar, eventually, line
 
 import quorate
-from quorate import Client, _http, _sidecar
+from quorate import Client, _http, _runtime, _sidecar, _threads
 
 pytestmark = pytest.mark.anyio
 
@@ -140,6 +140,17 @@ async def test_burst_beyond_the_limit_loses_no_granted_lock(tmp_path: Path) -> N
         finish.set()
         results = await asyncio.gather(*tasks, return_exceptions=True)
     assert sorted(type(result).__name__ for result in results) == ["LockUnavailableError"] * limit + ["NoneType"] * limit
+
+
+def test_failing_callback_delays_no_other(caplog: pytest.LogCaptureFixture) -> None:
+    background, event = _runtime.runtime(), _threads.Event()
+
+    def submit_both() -> None:
+        background._inbox.extend([lambda: print(1 / 0), event.set])
+
+    background.submit(submit_both)
+    event.wait(5)
+    assert event.is_set and "ZeroDivisionError" in caplog.text
 
 
 def test_thread_in_a_signal_handler_delays_no_thread_that_is_woken_with_it(programs: Programs) -> None:

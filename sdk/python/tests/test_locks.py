@@ -1,6 +1,7 @@
 """Blocking locks and elections, and what both kinds of callers share."""
 
 import contextlib
+import decimal
 import signal
 import threading
 import time
@@ -93,6 +94,11 @@ def test_reading_held_during_the_grant_does_not_lose_the_lock(
         reason = lock.lost_reason
         finish.set()
         assert (reason, holder.exception()) == (None, None)
+
+
+def test_times_can_be_decimals(client: Client, path: str) -> None:
+    seconds: Any = decimal.Decimal(30)
+    assert token_of(client.lock(path, wait=seconds, ttl=seconds)) > 0
 
 
 def test_missing_sidecar_is_unavailable() -> None:

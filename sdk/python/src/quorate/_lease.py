@@ -25,9 +25,9 @@ class Lease:
     def __init__(self, channels: Channels, path: str, kind: str, wait: float | None, ttl: float, holder: dict[str, Any]) -> None:
         if not 0 < ttl < math.inf or not (wait is None or wait >= 0):
             raise ValueError(f"invalid ttl={ttl} or wait={wait} for {path}: expected a positive number of seconds")
-        self.path, self.ttl, self.token = path, ttl, 0
+        self.path, self.ttl, self.token = path, float(ttl), 0
         self.channels = channels
-        self.wait = math.inf if wait is None else wait
+        self.wait = math.inf if wait is None else float(wait)
         self.request = {"path": path, "kind": kind, "ttl_ms": math.ceil(ttl * 1000), "holder": holder}
         self.id = ""
         self.deadline = self.renew_at = self.leeway = 0.0

@@ -81,7 +81,7 @@ class Runtime:
         self.loop = BackgroundLoop(Selector())
         self.jobs: set[Job] = set()
         self.pools: dict[object, Pool] = {}
-        self._inbox: collections.deque[Callable[[], None]] = collections.deque()
+        self._inbox: collections.deque[Callable[[], object]] = collections.deque()
         self._wake_at = 1
         # Jobs outlive the caller's context, such as the span of a request.
         self._context = contextvars.Context()
@@ -100,8 +100,7 @@ class Runtime:
             self._drain()
 
     def _drain(self) -> None:
-        while self._inbox:
-            self._inbox.popleft()()
+        self.loop.drain(self._inbox)
 
 
 # By process ID, because servers that fork in C, such as uWSGI, can skip Python's fork hooks.

@@ -125,13 +125,17 @@ class BatchingLoop(asyncio.SelectorEventLoop):
         """Runs a callback at the end of this iteration. `call_soon` would poll the sockets first."""
         self._deferred.append(callback)
 
+    def drain(self, callbacks: collections.deque[Callable[[], object]]) -> None:
+        """Runs callbacks until none is left. One that fails affects neither the others nor the caller."""
+        while callbacks:
+            try:
+                callbacks.popleft()()
+            except Exception as error:
+                self.call_exception_handler({"message": "a background callback failed", "exception": error})
+
     def _run_once(self) -> None:
         super()._run_once()  # type: ignore[misc]
-        while self._deferred:
-            try:
-                self._deferred.popleft()()
-            except Exception as error:
-                self.call_exception_handler({"message": "a deferred callback failed", "exception": error})
+        self.drain(self._deferred)
 
     def relay(self, lock: Any) -> None:
         if not self._next_relay:
