@@ -3,7 +3,7 @@
 //! A response carries whichever results are ready, so no operation waits for another. Each deadline counts from the
 //! arrival of the request that is being answered, so a caller need not know which request started the operation.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use axum::{
     extract::State,
@@ -20,7 +20,7 @@ use super::{
     Holds, Key,
     acquisition::{Acquire, check_length},
     channel::{OPERATIONS_MAX, Outcome, Turn},
-    hold::{Hold, Lease},
+    hold::Lease,
     id,
 };
 use crate::{
@@ -102,21 +102,13 @@ pub(super) async fn batch(
     let mut immediate = Vec::new();
     immediate.extend(renewals.into_iter().filter_map(|id| holds.start_renewal(&mut turn, &key(&id), id)));
     immediate.extend(releases.into_iter().filter_map(|id| holds.start_release(&mut turn, key(&id), id)));
-    let mut last_hold = None;
     for (id, request) in acquisitions {
         let key = key(&id);
         let started = match &permit {
             Err(error) if holds.may_wait(&key) => Err(error.clone()),
             _ => holds.start_acquisition(&mut turn, key, &id, request),
         };
-        match started {
-            Ok(hold) => last_hold = Some(hold),
-            Err(error) => immediate.push(Outcome::Acquire(id, Err(error))),
-        }
-    }
-    // The acquisitions usually share a commit, so the last one stands for all.
-    if let Some(hold) = last_hold {
-        turn.respond_when(async move { hold.queued().await });
+        immediate.extend(started.err().map(|error| Outcome::Acquire(id, Err(error))));
     }
 
     let wait_max = if permit.is_ok() { WAIT_MAX } else { SHORT_WAIT };
@@ -151,15 +143,16 @@ fn check_acquisitions(requests: Option<Vec<Acquire>>) -> Result<Vec<(String, Acq
 }
 
 impl Holds {
-    fn start_acquisition(&self, turn: &mut Turn, key: Key, id: &str, request: Acquire) -> Result<Arc<Hold>, ApiError> {
+    fn start_acquisition(&self, turn: &mut Turn, key: Key, id: &str, request: Acquire) -> Result<(), ApiError> {
         let acquisition = request.check(self.gateway.host(), &key.0, ACQUIRE_WAIT_MAX)?;
         let slot = self.channels.slot()?;
         let wait = acquisition.wait;
         let hold = self.enter(key, id, acquisition)?;
         let id = id.to_owned();
         let waiter = hold.clone();
-        turn.start(slot, async move { Outcome::Acquire(id, waiter.acquire(wait).await) });
-        Ok(hold)
+        turn.start(slot, async move { Outcome::Acquire(id, hold.acquire(wait).await) });
+        turn.respond_when(async move { waiter.queued().await });
+        Ok(())
     }
 
     /// Returns the outcome if it is known already.

@@ -58,7 +58,7 @@ pub(super) enum Outcome {
     Acquire(String, Result<Promise, ApiError>),
     Renew(String, Result<Promise, ApiError>),
     Release(String, Result<bool, ApiError>),
-    /// A request's last acquisition has reached the queue. The response lets a caller send what it has held back meanwhile.
+    /// An acquisition has reached the queue. The response lets a caller send what it has held back meanwhile.
     Queued,
 }
 
@@ -164,13 +164,10 @@ impl Turn {
             () = sleep(wait) => None,
         };
         let mut outcomes = Vec::from_iter(first);
-        if !outcomes.is_empty() {
-            take_ready(running, &mut outcomes);
-        }
         if !outcomes.is_empty() && !running.is_empty() {
-            // The other holds of the same commit may be about to run.
+            // The other holds of the same commit are about to run.
             yield_now().await;
-            take_ready(running, &mut outcomes);
+            outcomes.extend(running.ready_chunks(OPERATIONS_MAX).next().now_or_never().flatten().unwrap_or_default());
         }
         for outcome in &outcomes {
             if let Outcome::Renew(id, _) = outcome {
@@ -181,9 +178,4 @@ impl Turn {
         *self.home = Some(self.operations);
         (generation, outcomes)
     }
-}
-
-fn take_ready(running: &mut FuturesUnordered<BoxFuture<'static, Outcome>>, outcomes: &mut Vec<Outcome>) {
-    let ready = std::iter::from_fn(|| running.next().now_or_never().flatten());
-    outcomes.extend(ready.take(OPERATIONS_MAX - outcomes.len()));
 }

@@ -226,7 +226,7 @@ pub(crate) mod contract {
             .with(
                 "description",
                 "Starts these operations in a channel. Responds with the results of any operations of that channel as \
-                 soon as there are some, the last acquisition has to queue, `wait_ms` has passed, or the next request of the \
+                 soon as there are some, an acquisition has to queue, `wait_ms` has passed, or the next request of the \
                  channel arrives.",
             )
             .with("tags", ["locks"])
