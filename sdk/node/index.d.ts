@@ -17,8 +17,8 @@ export class Client {
    *
    * Work that was interrupted may still have a request in flight, so its lock is kept and renewed for `releaseDelayMs`.
    * The locks of enclosing calls are kept at least as long. The outermost call settles after the delay, unless its lock
-   * is lost. A loss during the delay does not replace the result,
-   * once a renewal has shown that the lock has outlasted the work. Work counts as interrupted if:
+   * is lost. A loss during the delay does not replace the result, once a renewal has shown that the lock has outlasted
+   * the work. Work counts as interrupted if:
    *
    * - `lock.signal` aborted before it settled.
    * - It rejects after the `signal` of the options has aborted.

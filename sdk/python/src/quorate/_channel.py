@@ -249,7 +249,7 @@ class Renewable(Protocol):
     ttl: float
     deadline: float
     renew_at: float
-    # How much earlier it is renewed, in order to share a request. It is 0 until the first renewal.
+    # How much earlier it is renewed, in order to share a request.
     leeway: float
 
     def remaining(self) -> float: ...
@@ -276,14 +276,10 @@ class Renewals(Channel):
         self._leases.pop(lease.id, None)
         self._due.pop(lease.id, None)
 
-    def confirm(self, lease: Renewable) -> None:
-        """Brings the next renewal forward, unless it is the first: a sidecar notices no eviction directly after the grant."""
-        if lease.id in self._leases and lease.leeway:
-            self._renew_now(lease)
-
-    def _renew_now(self, lease: Renewable) -> None:
-        self._due[lease.id] = lease
-        self._flush_soon()
+    def renew_now(self, lease: Renewable) -> None:
+        if lease.id in self._leases:
+            self._due[lease.id] = lease
+            self._flush_soon()
 
     def _on_timer(self, time: float) -> float:
         for lease in [lease for lease in self._leases.values() if lease.renew_at - lease.leeway <= time]:
@@ -291,7 +287,7 @@ class Renewals(Channel):
                 # A longer period would leave less of the TTL for an outage.
                 period = min(lease.ttl / 10, remaining / 3)
                 lease.renew_at, lease.leeway = time + period, period / 2
-                self._renew_now(lease)
+                self.renew_now(lease)
             else:
                 self.remove(lease)
         return min((lease.renew_at for lease in self._leases.values()), default=math.inf)

@@ -36,6 +36,7 @@ class Lease:
         self.on_loss: Callable[[], None] | None = None
         self.work_ended_at = math.inf
         self.has_outlasted_work = False
+        self.is_renewed = False
 
     def remaining(self) -> float:
         # The token is read first, because the grant can arrive in between.
@@ -56,6 +57,7 @@ class Lease:
 
     def extend(self, grant: Any, sent: float) -> None:
         if grant["token"] == self.token:
+            self.is_renewed = True
             self.has_outlasted_work |= sent >= self.work_ended_at
             if self.remaining():
                 self.deadline = max(self.deadline, sent + grant["valid_for_ms"] / 1000)
@@ -103,7 +105,9 @@ class LeaseJob(Job):
 
         def renew() -> None:
             self._lease.work_ended_at = now()
-            self._renewals.confirm(self._lease)
+            # A sidecar notices no eviction directly after the grant, so the first renewal is not brought forward.
+            if self._lease.is_renewed:
+                self._renewals.renew_now(self._lease)
 
         self._runtime.submit(renew)
 
