@@ -287,16 +287,22 @@ impl PeerService {
         let Some(link) = self.links.get(from.member) else { return Ok(()) };
         caller.count_partial_reads(link.forwarded_parts.clone());
         let (answers, frames) = caller.accept::<peer::LeaderFrame, peer::ForwardFrame>().await?;
+        let sender = link.clone();
         let frames = frames.inspect(move |frame| {
             if let Ok(peer::ForwardFrame { touch: Some(touch), .. }) = frame {
-                link.forwarded_keepalive.store(touch.number, Ordering::Relaxed);
+                sender.forwarded_keepalive.store(touch.number, Ordering::Relaxed);
             }
         });
+        let note_durable = |frame: &peer::LeaderFrame| {
+            if frame.stored.is_some() {
+                *link.reported_durable.lock() = frame.stored;
+            }
+        };
         let end = self.stop.child_token();
         let frames = frames.take_until(end.clone().cancelled_owned());
         let _end = end.drop_guard();
         match serve_stream(&self.leader, from, frames, &self.tasks).await {
-            Ok(given) => ReceiverStream::new(given).map(Ok).forward(answers).await,
+            Ok(given) => ReceiverStream::new(given).inspect(note_durable).map(Ok).forward(answers).await,
             // This member is shutting down.
             Err(LeaderGone) => Ok(()),
         }

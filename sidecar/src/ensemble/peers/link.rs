@@ -17,7 +17,7 @@ use futures_util::{Stream, future::select_ok};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_common::Backoff;
-use quorate_proto::peer::{Greeting, StreamKind, StreamOpening, peer_client::PeerClient};
+use quorate_proto::peer::{Greeting, LogId, StreamKind, StreamOpening, peer_client::PeerClient};
 use quorate_tree::MemberId;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -77,6 +77,8 @@ pub(crate) struct PeerLink {
     pub(crate) forwarded_parts: Arc<AtomicU64>,
     /// The number of the last keepalive that the peer has forwarded.
     pub(crate) forwarded_keepalive: AtomicU64,
+    /// The last entry that this leader has reported to the peer as durable, so that the peer can commit it early.
+    pub(crate) reported_durable: Arc<Mutex<Option<LogId>>>,
 }
 
 /// The gRPC clients for one peer.
@@ -160,6 +162,7 @@ impl PeerLink {
             end_replication: Mutex::default(),
             forwarded_parts: Arc::default(),
             forwarded_keepalive: AtomicU64::default(),
+            reported_durable: Arc::default(),
         }
     }
 

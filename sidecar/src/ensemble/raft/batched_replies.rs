@@ -17,7 +17,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::ensemble::codec::types::{LogId, Types};
 
-/// The longest delay of a redundant reply. It is far below the leader lease, which the reply may renew.
+/// The longest delay of a redundant request or reply. It is far below the leader lease, which the reply may renew.
 pub(crate) const HOLD: Duration = Duration::from_millis(5);
 
 /// The maximum number of delayed replies.

@@ -27,7 +27,7 @@ use tonic::{Response, Status};
 use tracing::warn;
 
 use super::{
-    batched_commits::BatchedCommits,
+    batched_commits::{BatchedCommits, EarlyCommitTracker},
     heartbeats::HeartbeatStream,
     replication_stream::ReplicationStream,
     snapshot_sender::SnapshotSender,
@@ -193,11 +193,13 @@ impl PeerNetwork {
             }
             std::future::ready(kept)
         });
-        let requests = BatchedCommits::new(requests).map(append_to_proto);
+        let early_commit = EarlyCommitTracker::new(link.reported_durable.clone());
+        let known = early_commit.clone();
+        let requests = BatchedCommits::new(requests, move |entry| known.is_at(entry)).map(append_to_proto);
         let replies = self.log.exchange(&link, disk_id, requests).await.map_err(rpc_error)?;
         *link.end_replication.lock() = end.clone();
         let replies = replies.map(move |reply| match reply {
-            Ok(reply) => append_result(&reply),
+            Ok(reply) => append_result(&reply).inspect(|result| early_commit.observe(result)),
             Err(status) => Err(rpc_error(link.failed("replication", status))),
         });
         Ok(until_ended(replies, end).boxed())
