@@ -87,7 +87,9 @@ impl<'a> Single<'a> {
         let (letter, rest) = prefix.split_at_checked(1)?;
         let role = Role::ALL.into_iter().find(|role| role.letter() == letter)?;
         let (id, description) = rest.strip_suffix(role.ending())?.split_at_checked(ID_DIGITS)?;
-        id.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(Self { role, id, description })
+        // This is vectorized, because it has no early exit.
+        let is_hex = id.bytes().fold(true, |all, byte| all & byte.is_ascii_hexdigit());
+        is_hex.then_some(Self { role, id, description })
     }
 
     /// The part of the name that the client chooses, which identifies the contender in requests for its turn.

@@ -255,7 +255,8 @@ impl Attachment {
     pub(crate) fn submit(&mut self, requests: Vec<Request>) {
         self.queue.traffic.requests.fetch_add(requests.len() as u64, Relaxed);
         let mut submits = Vec::with_capacity(requests.len());
-        let mut writes = Vec::new();
+        let is_write = |request: &&Request| matches!(request.kind, RequestKind::Write(_));
+        let mut writes = Vec::with_capacity(requests.iter().filter(is_write).count());
         let mut barrier = false;
         for mut request in requests {
             let tag = request.tag;

@@ -32,16 +32,16 @@ impl Tree {
         for ancestor in missing.into_iter().rev() {
             let node = NewNode { path: ancestor, data: Some(&[]), mode: CreateMode::Parent, acl: &first.acl };
             // The client then creates the ancestors itself, and gets an error that names the right one.
-            if self.access.would_refuse(&work.author.identities, to_create(node))
-                || self.create_in(parent, node, Numbering::Appended, work).is_err()
-            {
+            if self.access.would_refuse(&work.author.identities, to_create(node)) {
                 return Err(Refusal::NoNode);
             }
-            parent = parent.and_then(|above| self.nodes.child(above, name_of(ancestor)));
+            let (id, _) = self.create_in(parent, node, Numbering::Appended, work).map_err(|_| Refusal::NoNode)?;
+            parent = Some(id);
         }
         let is_single = *is_single && self.level() >= SINGLE_NODE_LEVEL;
         let numbering = if is_single { Numbering::ForAllClients } else { Numbering::Appended };
-        let reply = self.create_in(parent, first.node(), numbering, work)?;
+        let created = self.create_in(parent, first.node(), numbering, work)?;
+        let reply = self.reply_for(created);
         if *if_empty && parent.is_some_and(|id| self.nodes.get(id).child_count() > 1) {
             return Err(Refusal::NotEmpty);
         }
@@ -56,17 +56,16 @@ impl Tree {
     /// The ancestors of `path` that a [`Join`] would create, the nearest first, and the node above them if it exists.
     pub(crate) fn missing_ancestors<'a>(
         &self,
-        mut path: &'a str,
+        path: &'a str,
     ) -> (SmallVec<[&'a str; JOIN_ANCESTORS_MAX]>, Option<NodeId>) {
         let mut missing = SmallVec::new();
-        loop {
-            path = parent_of(path);
-            let found = self.nodes.find(path);
-            if found.is_some() || missing.len() == JOIN_ANCESTORS_MAX {
-                return (missing, found);
-            }
-            missing.push(path);
+        let mut ancestor = parent_of(path);
+        let (nearest, existing) = self.nodes.find_nearest(ancestor);
+        while ancestor != existing && missing.len() < JOIN_ANCESTORS_MAX {
+            missing.push(ancestor);
+            ancestor = parent_of(ancestor);
         }
+        (missing, (ancestor == existing).then_some(nearest))
     }
 
     pub(crate) fn leave(&mut self, path: &str, with_parent: bool, work: &mut Work<'_>) -> Result<Reply, Refusal> {

@@ -1,6 +1,8 @@
 //! Client writes. Each runs all of its checks before it changes anything, in the order that determines ZooKeeper's
 //! error precedence. The operations of a multi are applied in sequence, and rolled back if one fails.
 
+use std::borrow::Cow;
+
 use crate::{
     AccessMode, Acl, Change, Check, Create, CreateMode, Delete, MultiOp, Op, Outcome, Reap, Refusal, Reply, SessionEnd,
     SessionId, SetAcl, SetData, Tree, Zxid,
@@ -50,17 +52,23 @@ impl Tree {
     }
 
     pub(crate) fn create(&mut self, create: &Create, work: &mut Work<'_>) -> Result<Reply, Refusal> {
-        self.create_in(self.nodes.find(parent_of(&create.path)), create.node(), Numbering::Appended, work)
+        let parent = self.nodes.find(parent_of(&create.path));
+        let created = self.create_in(parent, create.node(), Numbering::Appended, work)?;
+        Ok(self.reply_for(created))
     }
 
-    /// Creates a node whose `parent` has been looked up.
-    pub(crate) fn create_in(
+    pub(crate) fn reply_for(&self, (id, path): (NodeId, Cow<'_, str>)) -> Reply {
+        Reply::Created { path: path.into_owned(), stat: self.nodes.stat(id) }
+    }
+
+    /// Creates a node whose `parent` has been looked up, and returns it with its path.
+    pub(crate) fn create_in<'a>(
         &mut self,
         parent: Option<NodeId>,
-        create: NewNode<'_>,
+        create: NewNode<'a>,
         numbering: Numbering,
         work: &mut Work<'_>,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<(NodeId, Cow<'a, str>), Refusal> {
         let (kind, is_sequential) = kind_of(create, work.author.session)?;
         if create.data.is_some_and(|data| data.len() > self.limits.node_bytes_max) {
             return Err(Refusal::LimitExceeded);
@@ -75,8 +83,8 @@ impl Tree {
 
         let sequence = is_sequential.then(|| self.next_sequence(parent, create, numbering)).transpose()?;
         let path = match &sequence {
-            Some(sequence) => numbering.path(create.path, sequence.number),
-            None => create.path.to_owned(),
+            Some(sequence) => Cow::Owned(numbering.path(create.path, sequence.number)),
+            None => Cow::Borrowed(create.path),
         };
         if path.len() > self.limits.path_bytes_max {
             return Err(Refusal::LimitExceeded);
@@ -128,9 +136,9 @@ impl Tree {
             directory.pzxid = work.zxid;
         });
         work.remember(|| Undo::Create { id, parent_pzxid, queue_base });
-        work.changes.push(Change::Created { path: path.clone() });
+        work.changes.push(Change::Created { path: str::to_owned(&path) });
         work.changes.extend(passed);
-        Ok(Reply::Created { path, stat: self.nodes.stat(id) })
+        Ok((id, path))
     }
 
     pub(crate) fn set_data(

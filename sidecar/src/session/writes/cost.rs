@@ -20,7 +20,7 @@ fn bytes(op: &Op) -> usize {
         Op::SetAcl(set) => set.path.len() + of_acl(&set.acl),
         Op::Delete(Delete { path, .. }) | Op::Leave { path, .. } => path.len(),
         Op::Join(Join { first, second, .. }) => {
-            let ancestors = first.path.matches('/').take(JOIN_ANCESTORS_MAX).count();
+            let ancestors = first.path.bytes().filter(|byte| *byte == b'/').count().min(JOIN_ANCESTORS_MAX);
             2 * of_create(first) + second.len() + ancestors * first.path.len()
         }
         Op::Multi(ops) => {

@@ -161,7 +161,7 @@ pub(crate) fn acl_hash(list: &[Acl]) -> u64 {
 }
 
 /// An initial buffer capacity that fits most outcomes.
-const OUTCOME_BYTES: usize = 128;
+const OUTCOME_WORDS: usize = 16;
 
 pub(crate) fn outcome_hash(outcome: &Outcome) -> u64 {
     let mut words = Words::default();
@@ -205,11 +205,11 @@ fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
 
 /// A buffer for hashing a variable number of 64-bit words. A string contributes its hash as one word.
 #[derive(Default)]
-struct Words(SmallVec<[u8; OUTCOME_BYTES]>);
+struct Words(SmallVec<[[u8; 8]; OUTCOME_WORDS]>);
 
 impl Words {
     fn number(&mut self, number: u64) {
-        self.0.extend_from_slice(&number.to_le_bytes());
+        self.0.push(number.to_le_bytes());
     }
 
     fn text(&mut self, text: &str) {
@@ -263,6 +263,6 @@ impl Words {
     }
 
     fn hash(&self) -> u64 {
-        xxh3_64(&self.0)
+        xxh3_64(self.0.as_flattened())
     }
 }

@@ -135,16 +135,21 @@ impl Nodes {
 
     /// Looks up a path. A malformed path matches no node.
     pub(crate) fn find(&self, path: &str) -> Option<NodeId> {
-        let mut rest = path.strip_prefix('/')?;
-        let mut parent = Self::ROOT;
-        if rest.is_empty() {
-            return Some(parent);
+        let (id, found) = self.find_nearest(path);
+        (found == path).then_some(id)
+    }
+
+    /// Returns the deepest existing node on `path`, and that node's path.
+    pub(crate) fn find_nearest<'a>(&self, path: &'a str) -> (NodeId, &'a str) {
+        let mut nearest = (Self::ROOT, "/");
+        let mut rest = path;
+        while let Some(below) = rest.strip_prefix('/').filter(|below| !below.is_empty()) {
+            let (name, after) = below.split_at(memchr(b'/', below.as_bytes()).unwrap_or(below.len()));
+            let Some(child) = self.child(nearest.0, name) else { break };
+            nearest = (child, &path[..path.len() - after.len()]);
+            rest = after;
         }
-        while let Some(slash) = memchr(b'/', rest.as_bytes()) {
-            parent = self.child(parent, &rest[..slash])?;
-            rest = &rest[slash + 1..];
-        }
-        self.child(parent, rest)
+        nearest
     }
 
     pub(crate) fn child(&self, parent: NodeId, name: &str) -> Option<NodeId> {

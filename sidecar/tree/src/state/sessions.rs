@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use super::{
-    digest::{Digest, outcome_hash, outcome_item, session_item},
+    digest::{Digest, ItemHash, outcome_hash, outcome_item, session_item},
     node::NodeId,
 };
 use crate::{Limits, MemberId, Outcome, Reply, SessionEnd, SessionId, Zxid};
@@ -34,6 +34,8 @@ pub(crate) struct Sessions {
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) record: SessionRecord,
+    /// The hash of `record`, which every write replaces.
+    item: ItemHash,
     outcomes: Outcomes,
     /// The session's ephemeral nodes, ordered by czxid.
     pub(crate) ephemerals: BTreeSet<(Zxid, NodeId)>,
@@ -93,8 +95,8 @@ fn outcome_bytes(outcome: &Outcome) -> u32 {
 }
 
 impl Session {
-    fn new(record: SessionRecord) -> Self {
-        Self { record, outcomes: Outcomes::default(), ephemerals: BTreeSet::new(), ephemeral_bytes: 0 }
+    fn new(record: SessionRecord, item: ItemHash) -> Self {
+        Self { record, item, outcomes: Outcomes::default(), ephemerals: BTreeSet::new(), ephemeral_bytes: 0 }
     }
 
     /// The outcome of an earlier write, if it is still stored.
@@ -143,11 +145,12 @@ impl Sessions {
 
     pub(crate) fn open(&mut self, id: SessionId, record: SessionRecord, digest: &mut Digest) {
         self.keep_image(id);
-        digest.add(session_item(id, &record));
+        let item = session_item(id, &record);
+        digest.add(item);
         if record.ending.is_some() {
             self.ending.insert(id);
         }
-        let previous = self.by_id.insert(id, Session::new(record));
+        let previous = self.by_id.insert(id, Session::new(record, item));
         assert!(previous.is_none(), "session ids are unique, because zxids are");
     }
 
@@ -159,10 +162,11 @@ impl Sessions {
         change: impl FnOnce(&mut SessionRecord) -> T,
     ) -> T {
         self.keep_image(id);
-        let record = &mut self.live(id).record;
-        digest.remove(session_item(id, record));
+        let Session { record, item, .. } = self.live(id);
+        digest.remove(*item);
         let result = change(record);
-        digest.add(session_item(id, record));
+        *item = session_item(id, record);
+        digest.add(*item);
         result
     }
 
@@ -264,7 +268,7 @@ impl Sessions {
 
 impl Session {
     fn remove_from(&self, id: SessionId, digest: &mut Digest) {
-        digest.remove(session_item(id, &self.record));
+        digest.remove(self.item);
         for (number, settled) in self.outcomes() {
             digest.remove(outcome_item(id, number, settled.zxid, settled.hash));
         }

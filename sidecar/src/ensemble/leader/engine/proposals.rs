@@ -161,7 +161,7 @@ impl Proposals {
         let mut batch: Option<(BatchWriter, i64)> = None;
         let mut spans = Vec::new();
         let mut streams = Vec::new();
-        let mut contents = Vec::new();
+        let mut contents = Vec::with_capacity(self.of_members.len().min(ENTRY_PROPOSALS_MAX));
         let mut proposals = 0;
         loop {
             let own = self.own.next_unsent().map(|own| (&own.proposal, own.stamp_ms_min.max(wall_ms)));
