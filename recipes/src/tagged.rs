@@ -32,6 +32,8 @@ impl Found {
     /// Waits until the entry is granted. Fails with [`Error::Lost`](crate::Error::Lost) instead of joining the queue
     /// again. Dropping the future deletes the nodes.
     pub async fn wait(self, on_event: impl FnMut(WaitEvent) + Send + 'static) -> Result<LockGuard> {
-        self.until_granted(Listeners(vec![Box::new(on_event)])).await.map(LockGuard::new)
+        let mut listeners = Listeners::default();
+        listeners.callbacks.push(Box::new(on_event));
+        self.until_granted(listeners).await.map(LockGuard::new)
     }
 }

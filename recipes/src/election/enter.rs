@@ -108,7 +108,7 @@ impl<'a> Enter<'a> {
             }
         };
         // First, so that the application's callbacks see the new state.
-        options.listeners.0.insert(0, Box::new(publish_position));
+        options.listeners.callbacks.insert(0, Box::new(publish_position));
         let id = shared.queue.id.clone().unwrap_or_default();
         match wait(options, shared.queue.target("leader", identity), id).await {
             Ok(held) => Ok(held.map(|held| Leadership::new(held, election.clone()))),

@@ -139,7 +139,7 @@ impl<G> Lock<G> {
         match &self.data {
             _ if self.revocable => Bytes::new(),
             Some(data) => data.clone(),
-            None => HolderInfo::current().into(),
+            None => HolderInfo::current_json(),
         }
     }
 }

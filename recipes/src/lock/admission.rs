@@ -136,18 +136,18 @@ impl Admission {
         // In the guard, because the work may pass a clone to a task that outlasts it.
         let guard = guard.counted(tokens).share();
         RequestRecord::add_work(self.request.as_ref());
-        let abort = enclosing.last().map_or_else(CancellationToken::new, |outer| outer.abort.child_token());
-        let outer_holds = enclosing.iter().map(|outer| outer.guard.handle()).collect();
-        enclosing.push(Enclosing { guard: guard.clone(), abort: abort.clone() });
-        let attempt = Attempt {
+        let mut attempt = Attempt {
             hold: Some(guard.handle()),
-            enclosing: outer_holds,
-            abort,
+            enclosing: enclosing.iter().map(|outer| outer.guard.handle()).collect(),
             policy: self.policy,
             caller_span: Some(Span::current()),
             consequence: "is not retried",
             ..Attempt::default()
         };
+        if let Some(outer) = enclosing.last() {
+            attempt.abort = outer.abort.child_token();
+        }
+        enclosing.push(Enclosing { guard: guard.clone(), abort: attempt.abort.clone() });
         Ok(Admitted { guard, attempt, scope: Scope(enclosing), placement })
     }
 

@@ -1,8 +1,12 @@
 //! The description that a contender stores in its node. Curator ignores it.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    cell::RefCell,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
+use quorate::internal::process_id;
 use serde::{Deserialize, Serialize};
 
 use crate::process::{host, program};
@@ -45,18 +49,35 @@ pub struct HolderInfo {
 impl HolderInfo {
     /// Returns a description of the current process, with the current time.
     pub fn current() -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).ok();
         Self {
             v: 1,
             host: host().map(str::to_owned),
-            pid: Some(quorate::internal::process_id()),
+            pid: Some(process_id()),
             service: program().map(str::to_owned),
             instance: None,
             task: None,
             address: None,
-            since_ms: since.and_then(|since| u64::try_from(since.as_millis()).ok()),
+            since_ms: now_ms(),
             trace: None,
         }
+    }
+
+    /// Returns [`Self::current`] as JSON. A thread's contenders within one millisecond share the encoding.
+    pub(crate) fn current_json() -> Bytes {
+        thread_local! {
+            static LAST: RefCell<((u32, Option<u64>), Bytes)> = RefCell::default();
+        }
+        let cached = LAST.try_with(|last| {
+            let (made_for, json) = &mut *last.borrow_mut();
+            let now = (process_id(), now_ms());
+            if *made_for != now {
+                *made_for = now;
+                *json = Self::current().into();
+            }
+            json.clone()
+        });
+        // The cache is unavailable while the thread exits.
+        cached.unwrap_or_else(|_| Self::current().into())
     }
 
     /// Sets the service name.
@@ -98,6 +119,10 @@ impl HolderInfo {
     pub fn from_json(data: &[u8]) -> Option<Self> {
         serde_json::from_slice(data).ok()
     }
+}
+
+fn now_ms() -> Option<u64> {
+    SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }
 
 impl From<HolderInfo> for Bytes {

@@ -29,7 +29,7 @@ use crate::{
     client::Client,
     connection::{
         children::{ChildList, ListOptions, list_children},
-        watches::{Kind, Watcher},
+        watches::{Kind, Registration, Watcher},
     },
     error::{Error, Result},
     model::{
@@ -77,8 +77,9 @@ pub struct TurnWatch {
 /// That entry must have held the mutex, and its deletion must be in the outbox. While the client is disconnected, this
 /// does nothing, because the waiter would not learn of an eviction.
 pub fn hand_over(client: &Client, first: &str) {
-    if let Ok(path) = client.ns.full(first)
-        && client.state().is_connected()
+    if client.state().is_connected()
+        && client.core.watches.awaits_handover()
+        && let Ok(path) = client.ns.full(first)
     {
         client.core.watches.hand_over(&path);
     }
@@ -147,8 +148,9 @@ impl TurnQuery<'_> {
 }
 
 impl TurnWatch {
-    pub(super) fn new(turn: v1::Turn, watcher: Watcher) -> Self {
-        Self { turn, watcher: Some(watcher), fallback: None }
+    pub(super) fn of_join(turn: v1::Turn, contender: Registration) -> Self {
+        let is_final = turn.state() == State::Granted && !turn.followed;
+        Self { turn, watcher: (!is_final).then(|| contender.watch()), fallback: None }
     }
 
     /// Waits for a change. Returns `true` if [`TurnWatch::turn`] was updated. Otherwise, drop this watch and read the turn
@@ -195,7 +197,7 @@ mod tests {
     #[quorate_testkit::test]
     async fn event_of_the_waiters_subscription_does_not_end_that_of_the_holder() {
         let table = Arc::new(WatchTable::new(Arc::new(Outbox::new(1, Clock::system()))));
-        let watcher = table.join(Kind::Turn, "/lock/a-lock-");
+        let contender = table.register_contender("/lock/a-lock-");
         let granted = v1::Turn { state: State::Granted.into(), ..v1::Turn::default() };
         let kind = v1::EventKind::Resync.into();
         table.event(v1::Event {
@@ -204,7 +206,7 @@ mod tests {
             turn: Some(granted.clone()),
             ..v1::Event::default()
         });
-        let mut watch = TurnWatch::new(v1::Turn { followed: true, ..granted }, watcher);
+        let mut watch = TurnWatch::of_join(v1::Turn { followed: true, ..granted }, contender);
 
         assert!(watch.changed().await);
 
