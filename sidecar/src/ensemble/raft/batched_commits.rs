@@ -164,7 +164,7 @@ mod tests {
                 assert!(requests.next().now_or_never().is_none());
             }
 
-            sender.send(request(next.0, next.1)).await.unwrap();
+            sender.send(request(next.0, next.1 as u64)).await.unwrap();
 
             assert_eq!(requests.next().await.map(summary), Some(next));
         }
