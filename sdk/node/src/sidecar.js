@@ -258,7 +258,8 @@ function tlsAgent(...files) {
   // A resumed TLS session would keep the previous certificate.
   const agent = new https.Agent({ ...AGENT_OPTIONS, maxCachedSessions: 0 });
   const connect = agent.createConnection.bind(agent);
-  agent.createConnection = (options, callback) => connect(Object.assign(options, { secureContext: load() }), callback);
+  // A copy, because the agent pools a connection by its options, and would not reuse one that has its own context.
+  agent.createConnection = (options, callback) => connect({ ...options, secureContext: load() }, callback);
   return agent;
 }
 

@@ -1,8 +1,9 @@
 import assert from 'node:assert/strict';
 import { copyFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import { createServer } from 'node:net';
+import { createConnection, createServer } from 'node:net';
 import { join } from 'node:path';
+import { pipeline } from 'node:stream';
 import { test } from 'node:test';
 import { inspect, types } from 'node:util';
 import { Client } from 'quorate';
@@ -102,7 +103,7 @@ test("a team's token is rotated while it holds a lock and follows its settings",
   assert.ok(!inspect([rejection, client, outdated], { depth: 9, showHidden: true }).includes(first));
 });
 
-test('TLS verifies the sidecar, and presents a certificate that can be replaced', async (t) => {
+test('TLS verifies the sidecar, presents a certificate that can be replaced, and reuses its connections', async (t) => {
   await quorate('tls', 'init');
   await quorate('tls', 'issue', 'web');
   const [member] = await Member.ensemble(1, '--tls-authority', file('authority.pem'), '--tls-only', '--client-auth', 'certificate');
@@ -118,6 +119,18 @@ test('TLS verifies the sidecar, and presents a certificate that can be replaced'
   await assert.rejects(client.service('web', { waitMs: 0 }));
   for (const suffix of ['.pem', '-key.pem']) copyFileSync(file(`web${suffix}`), file(`own${suffix}`));
   assert.ok(await client.lock('tls', (lock) => lock.held, PATIENT));
+
+  let connections = 0;
+  const target = new URL(sidecar.address);
+  const port = await freePort();
+  const relay = createServer((socket) => {
+    connections++;
+    pipeline(socket, createConnection(Number(target.port), target.hostname), socket, () => {});
+  }).listen(port, '127.0.0.1');
+  t.after(() => relay.close());
+  const relayed = withEnvironment(variables, () => connect(t, { address: `https://127.0.0.1:${port}` }));
+  for (let key = 0; key < 20; key++) await relayed.lock('tls', key, () => {}, PATIENT);
+  assert.ok(connections <= 4, `${connections} connections`);
 });
 
 test('a burst of acquisitions makes few TLS handshakes at a time, and can be cancelled meanwhile', async (t) => {
