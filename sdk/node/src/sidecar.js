@@ -259,7 +259,7 @@ function tlsAgent(...files) {
   const agent = new https.Agent({ ...AGENT_OPTIONS, maxCachedSessions: 0 });
   const connect = agent.createConnection.bind(agent);
   // A copy, because the agent pools a connection by its options, and would not reuse one that has its own context.
-  agent.createConnection = (options, callback) => connect({ ...options, secureContext: load() }, callback);
+  agent.createConnection = (options, callback) => connect(Object.assign({}, options, { secureContext: load() }), callback);
   return agent;
 }
 
