@@ -1,8 +1,7 @@
 //! Spawns the task that monitors something only if that lasts.
 //!
 //! Most locks are released within milliseconds, and a task would cost more than the lock. One task per client and delay
-//! collects them for half of that delay. After the other half, or as soon as the client starts closing, it starts those
-//! that are still needed.
+//! starts all that are still needed after that delay, or as soon as the client starts closing.
 
 use std::{
     collections::BTreeMap,
@@ -13,10 +12,7 @@ use std::{
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, sleep_until},
-};
+use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::core::Core;
@@ -75,12 +71,8 @@ impl Core {
         drop(by_delay);
         let core = self.clone();
         let start_all = async move {
-            let due = Instant::now() + delay;
-            core.shutdown.run_until_cancelled(sleep_until(due - delay / 2)).await;
+            core.shutdown.run_until_cancelled(tokio::time::sleep(delay)).await;
             let tasks = core.deferred.0.lock().remove(&delay).unwrap_or_default();
-            if tasks.iter().any(|task| task.strong_count() > 0) {
-                core.shutdown.run_until_cancelled(sleep_until(due)).await;
-            }
             for task in tasks.iter().filter_map(Weak::upgrade) {
                 task.start();
             }
