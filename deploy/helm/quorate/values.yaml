@@ -65,8 +65,7 @@ members:
 
 observers:
   # Runs an observer on every node, behind the Service NAME-local. Defaults to true if `clients` has an entry.
-  # With false, clients use the members, and HTTP clients depend on member 1. `--reuse-values` or a copied values file
-  # can carry over a false, which an entry in `clients` does not override.
+  # With false, even if `--reuse-values` carries it over, clients use the members, and HTTP clients depend on member 1.
   enabled: null
   # Renders an example Deployment with an observer in its pod. Use it with `helm template`.
   sidecarExample: false
@@ -116,10 +115,8 @@ http:
   enabled: true
   # Networks that health checks may probe, in addition to the address of the caller that registered them.
   checkNetworks: []
-  # The default TTL of the HTTP locks of `clients`. Three fifths of it must cover the replacement of an observer, and a
-  # dead holder blocks its lock for this long. Servers clamp it to their range of session timeouts, 4 to 40 s by default.
-  # The Python and Node.js libraries read it from QUORATE_LOCK_TTL_MS, and other HTTP clients should send that variable
-  # as `ttl_ms`. Restart the clients after a change.
+  # The default TTL of the HTTP locks of `clients`, which get it in QUORATE_LOCK_TTL_MS. Restart them after a change.
+  # Servers clamp it to their range of session timeouts, 4 to 40 s by default. See docs/operations/kubernetes.md#daemonset.
   lockTtlSeconds: 40
 
 # DNS for registered services, on port 7701 and behind the Service NAME-dns. Queries are not authenticated.
@@ -130,7 +127,7 @@ dns:
   # The networks that may send queries, usually the pod network. Required.
   allow: []
   # A Secret whose key `token` holds the access token with which DNS reads services under an access policy.
-  # Without it, grant read access to `local`. See docs/operations/security.md#the-dns-port.
+  # Without it, DNS needs a rule for `local`, which also admits port forwards. See docs/operations/security.md#the-dns-port.
   tokenSecret: ""
 
 networkPolicy:
@@ -145,8 +142,7 @@ monitoring:
   labels: {}
   interval: 15s
 
-# The members get the CronJob's identity in --backup-clients, which allows backups under any access policy without an
-# operator's rights.
+# The members get the CronJob's identity in --backup-clients, so backups need no rule in the access policy.
 backup:
   enabled: false
   schedule: "17 3 * * *"
