@@ -2,6 +2,7 @@
 export class Client {
   /**
    * Sends no request. Throws if the address or a credential is invalid, and a `TypeError` if `QUORATE_LOCK_TTL_MS` is.
+   * `QUORATE_NAMESPACE` is rejected, and so is a misspelling of it or of `QUORATE_HTTP`.
    *
    * If one address of a host name does not accept a connection within Node.js's attempt timeout, by default 500 ms,
    * the client tries the next. An address that accepts the connection and then stays silent makes the request time out.
@@ -24,6 +25,17 @@ export class Client {
    * - It rejects after the `signal` of the options has aborted.
    * - It rejects with an `AbortError`, a `TimeoutError`, a timeout of a socket or of `fetch`, or a `LockError` of the kind
    *   `interrupted`. That can also be a `cause`, or part of an `AggregateError` or of the `SuppressedError` of `await using`.
+   *
+   * The library cannot detect:
+   *
+   * - An abort or a timeout that the callback handles itself. Let the error propagate.
+   * - A driver's own timeout or connection error, such as that of `query_timeout` in `pg`. Throw an error with the `name`
+   *   `TimeoutError` instead.
+   * - An abort with a custom reason, unless you also pass that signal as the `signal` option.
+   * - Promises that outlive the callback, such as the others of a failed `Promise.all` or of a `Promise.race`. Wait for them
+   *   with `Promise.allSettled`.
+   *
+   * After a `process.exit()` during the delay, the lock expires after its `ttlMs`.
    *
    * A callback can take another lock. A call is nested if a holder's callback makes it, directly or through its
    * promises, and losing the enclosing lock then interrupts it too. A nested call for the same lock would wait for

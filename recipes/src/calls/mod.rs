@@ -6,8 +6,14 @@
 //!
 //! # Retries
 //!
-//! A failed call is retried if its work has not started, or if it is a read or has the mark [`Idempotent`]. The manual lists
-//! the failures that cause a retry or an ejection, in `docs/guides/calling-services.md`.
+//! A failed call is retried if its work has not started, or if it is a read or has the mark [`Idempotent`]. A write
+//! that may have started is not retried, except for a `PUT` or `DELETE` after a 503 with `Retry-After` or from a starter's
+//! `Problem`.
+//!
+//! | Call | Is retried after |
+//! |---|---|
+//! | `GET`, `HEAD`, `OPTIONS`, and marked HTTP calls | A lost connection; status 500, 502 to 504, or 506 to 599; a timeout of one attempt |
+//! | Marked gRPC calls | `UNAVAILABLE`, `INTERNAL`, `UNKNOWN`, `DEADLINE_EXCEEDED` or `CANCELLED` |
 //!
 //! A call that a reachable instance has not processed, as when it closes a connection, is sent again up to four times. It
 //! returns to the same instance if no other one is responsive.
@@ -18,6 +24,9 @@
 //!
 //! A retry waits for a `Retry-After` or gRPC pushback of up to 5 s and half of the remaining timeout. With a longer one, it
 //! goes immediately, to an instance without a recent error.
+//!
+//! To send a slow read or marked call to a second instance, set `attempt_within` on a gRPC channel or an HTTP balancer.
+//! The HTTP client of the starter has no such option.
 //!
 //! A service prevents a retry by sending 502 or 504 as `application/problem+json`, or a gRPC error with
 //! `grpc-retry-pushback-ms: -1`. Do that when its own call has failed, so that retries do not multiply along a chain of
@@ -43,6 +52,10 @@
 //! counts too. Once a call has exceeded both that time and 5 s, its instance is probed. If the instance is ejected as
 //! unreachable or for unanswered calls, a read or marked call is then also sent to another one. A probe times out after
 //! 2 s, and the probes of an unreachable instance are at most 4 s apart.
+//!
+//! Errors and unanswered calls eject at most half of the reachable instances, and none if all fail. The failing instances
+//! that remain are still logged as ejected. An instance that refuses connections, ignores a probe or has lost its address to
+//! another service returns when a background probe reaches it. If no instance is reachable, calls go to all of them.
 //!
 //! Only a real call can show that an instance no longer hangs. Every 2 s, one read or marked call is therefore a *trial*,
 //! and also goes to a healthy instance 100 ms later. Without such calls, another call is the trial every 30 s, and can fail.

@@ -193,7 +193,8 @@ impl ConfigBuilder {
     ///
     /// By default, such a placeholder can read only other nodes, `random.*` and `spring.application.name`. If its name
     /// resolves to a variable, a file or a default, the value cannot be bound, even if the placeholder has a default.
-    /// The same applies to a local value such as `${db.${region}.url}`, if `region` is in the ensemble.
+    /// The same applies to a local value such as `${db.${region}.url}`, if `region` is in the ensemble. The error suggests
+    /// listing the name, unless it is a likely secret such as `DB_PASSWORD`.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> anyhow::Result<()> {
@@ -219,7 +220,15 @@ impl ConfigBuilder {
     /// with [`ClientBuilder::build`](quorate::ClientBuilder::build), which does not wait for a connection.
     ///
     /// The file contains all values, and only its owner can read it. A client starts from it only if it has the same
-    /// namespace as the client that wrote it, and has at least one endpoint in common.
+    /// namespace as the client that wrote it, and has at least one endpoint in common. The file is rewritten after a
+    /// change, at most once a second. If that fails, the client warns and retries.
+    ///
+    /// A corrupt file counts as missing, and saved settings that are invalid fail the start. So do rejected credentials
+    /// and a denied read. If the member's certificate is not trusted, the client starts from its file.
+    ///
+    /// After the ensemble has been replaced by one without these settings, offline starts use the old file until the new
+    /// ensemble has data. That file is then kept with the extension `previous`, and is not read again. Revisions can
+    /// decrease.
     pub fn cache_in(mut self, directory: impl Into<PathBuf>) -> Self {
         self.cache_directory = Some(directory.into());
         self

@@ -117,6 +117,10 @@ use crate::{
 
 /// How to handle due times that passed while no replica was running or the ensemble was unavailable.
 ///
+/// If a replica with the schedule `-` has started since the last run, the job counts as switched off, so a worker that stays
+/// down is not reported. A worker that starts within two hours after one missed due time still applies this option to it.
+/// To skip a due time for certain, pause the job.
+///
 /// The metric `quorate.job.skipped` and the log count at most 100 missed due times after one downtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]

@@ -92,7 +92,8 @@
 //! Each contender creates one ephemeral sequential child. The first child holds the lock and the server notifies the next
 //! one, so the lock is granted in order of arrival and a release wakes one waiter.
 //!
-//! The lock is mutually exclusive with the locks and elections of Curator, kazoo and go-zookeeper. Below feature level 10,
+//! The lock is mutually exclusive with an election or an [`RwLock`] at the same path, but not with a [`Semaphore`]. It also
+//! excludes the locks and elections of Curator, kazoo and go-zookeeper. Below feature level 10,
 //! Curator's `LeaderLatch` and read-write lock ignore it if they arrive later. The holder detects this and loses the lock
 //! with [`LostReason::Disregarded`](crate::LostReason::Disregarded).
 

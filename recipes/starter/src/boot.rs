@@ -196,6 +196,16 @@ impl Boot {
     /// # Ok(()) }
     /// ```
     ///
+    /// # Redirects
+    /// A redirect to the same server is followed with the request's headers. A redirect to HTTPS on the same host, or to
+    /// another instance of the called service, loses only `Authorization` and cookies. Any other host or port receives
+    /// only `Accept*`, `Content-*`, `If-*`, `Range`, `Cache-Control` and `User-Agent`. That request skips your middleware,
+    /// which sees the redirect instead, and uses the proxy of the environment if it goes to another host. The same applies
+    /// to calls to outside hosts.
+    ///
+    /// After 307 or 308, the target also receives the body, as you passed it to the request. A streamed body cannot be sent
+    /// again, so the call returns the redirect, which `error_for_status` accepts.
+    ///
     /// # Errors
     /// Fails if a name or a setting is invalid, or if the instances of a service cannot be read.
     ///

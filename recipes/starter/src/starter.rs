@@ -62,7 +62,8 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 /// ```
 ///
 /// Run it with [`Starter::main`], or with [`Starter::run`] in an existing async `main`. The
-/// [settings reference](crate::settings_reference) lists the sources of settings and every key.
+/// [settings reference](crate::settings_reference) lists the sources of settings and every key. An error can quote the
+/// invalid value of one of these keys, such as `QUORATE_SESSION_TIMEOUT`, but never a local value of your own settings.
 ///
 /// # Startup
 ///
@@ -78,6 +79,55 @@ const MEMBER_STOP_WITHIN: Duration = Duration::from_secs(25);
 /// immediately. On Windows, Ctrl-Break has the same effect as Ctrl-C.
 ///
 /// The manual covers operating a service, starting from `docs/guides/starter.md`.
+///
+/// # The registered address
+///
+/// The first of these that exists is used until the service stops:
+///
+/// 1. `QUORATE_ADVERTISE`: `host`, `host:port` or `[ipv6]:port`.
+/// 2. `spring.cloud.zookeeper.discovery.instance-host`.
+/// 3. `POD_IP`. The start fails if `server.address` excludes it. The first two are not checked, because a proxy can
+///    translate them.
+/// 4. The listen address, unless it is a wildcard.
+/// 5. The machine's only non-loopback address. IPv6 counts only if there is no IPv4 apart from container bridges.
+/// 6. Among several, that of the route to a remote ensemble, or else of the default route.
+/// 7. `127.0.0.1`, with a development ensemble. Otherwise, the start fails.
+///
+/// # Container images
+///
+/// An image needs only the binary, the libraries that `ldd` lists, and the settings. It can have a read-only root, a user
+/// without a name, and no time zone files. Without CA certificates, calls over TLS trust only `quorate.calls.tls.ca`, and
+/// building your own reqwest client with rustls fails.
+///
+/// # A member for development
+///
+/// Replicas on three machines would elect three leaders, so a service refuses `quorate.member.dev: true` if it runs in
+/// Kubernetes, at another address than loopback, or neither through Cargo nor from its target directory. If all of its
+/// replicas run on one machine, set the value to `force`. An image that runs the program in its target directory is not
+/// recognized. The service always refuses another `quorate.endpoint`.
+///
+/// The data is kept below `XDG_STATE_HOME`, or else `~/.local/state`. If you set `quorate.member.data-dir`, give all
+/// services the same one. A restarted service expires the sessions of its earlier runs, which it recognizes by their
+/// default client name.
+///
+/// A service that finds a real server or `quorate dev --tls` on the port fails. That server may later be just restarting,
+/// so no service starts a member until you delete `.real-server` from the data directory. Restart all clients when you
+/// switch between the two kinds of ensemble.
+///
+/// If an invalid live setting fails the start, the member exits with the service. Override the setting with an environment
+/// variable for one run, as in `SHOP_PRICE=1 cargo run`, and correct it with `quorate config set` meanwhile.
+///
+/// # A member for production
+///
+/// The service waits for its member without a limit, and logs the next step every 10 s. Without a client certificate or
+/// `tls-only`, it reaches that member through a private socket, which needs no credentials, or over TCP if `/tmp` is
+/// read-only.
+///
+/// The member replaces damaged data from the others. The flags in the message of a fatal error are keys below
+/// `quorate.member`.
+///
+/// If `quorate.member.ensemble` omits a replica that is still a member, that member runs, but its service does not start.
+/// Otherwise, a rollout would continue while the ensemble lacks a vote. With a member's data but no list, the process exits.
 #[must_use = "the service does not start until you call `main` or `run`"]
 pub struct Starter {
     sources: Sources,
@@ -194,13 +244,14 @@ impl Starter {
 
     /// Runs the service until SIGTERM or Ctrl-C, and then shuts it down [gracefully](quorate_recipes::app#shutdown).
     ///
-    /// A signal during the startup drops the wiring, lets a migration or the work of `Locks::run` finish, and is not an
-    /// error. The process exits with code 1 after a second
+    /// A signal during the startup drops the wiring, lets a migration or the work of `Locks::run` finish, and then stops
+    /// the service within five seconds. That is not an error. The process exits with code 1 after a second
     /// signal, or if blocked code prevents the shutdown. After a fatal error of an embedded member, it exits with the
     /// code of `quorate serve`.
     ///
     /// With the `embedded` feature, a program whose only argument is `quorate-init` does not start the service. It creates
-    /// the ensemble from the running replicas, as `quorate init` does, and returns.
+    /// the ensemble from the running replicas, as `quorate init` does, and returns. It waits for up to a minute, and fails
+    /// if a member already has data.
     ///
     /// # Errors
     /// Fails if a setting is invalid, a port is in use, or the wiring fails. Also fails if the ensemble rejects the

@@ -83,8 +83,7 @@ impl SessionView {
         self.inner.id
     }
 
-    /// Returns the ID of the session's ensemble, or 0 if the server is too old to report it. A restore, a recovery and a
-    /// `quorate init` all change the ID.
+    /// Returns the ID of the session's ensemble. A restore, a recovery and a `quorate init` all change the ID.
     pub fn ensemble_id(&self) -> u64 {
         self.inner.ensemble_id
     }

@@ -35,7 +35,9 @@ pub enum CreateMode {
     /// The node is deleted automatically, with its data, some time after its last child is deleted.
     Container,
     /// An implicit parent, as [`Create::parents`] creates it. It is deleted like a container, unless a client has set its
-    /// data or ACL, tried to create it as a persistent node, or created a persistent sequential child in it.
+    /// data (even to an empty value) or its ACL, tried to create it as a persistent node outside a transaction, created a
+    /// persistent sequential child in it, or used it for a kazoo lock or election. The attempt to create it still fails
+    /// with `NodeExists`.
     ///
     /// It is a plain container if it is created with data.
     Parent,

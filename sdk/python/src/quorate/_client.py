@@ -28,6 +28,8 @@ class Client:
     The arguments default to `QUORATE_HTTP` (or 127.0.0.1:7601), `QUORATE_TOKEN`, `QUORATE_TOKEN_FILE`, `QUORATE_TLS_CA`,
     `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_CLIENT_NAME`. An `https://` address enables TLS.
 
+    `QUORATE_NAMESPACE` is rejected, and so is a misspelling of it or of `QUORATE_HTTP`.
+
     Raises `ValueError` if `QUORATE_LOCK_TTL_MS` is invalid. Warnings go to the logger `quorate`, and exceptions from
     its handlers or filters to stderr.
 

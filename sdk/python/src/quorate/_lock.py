@@ -60,10 +60,16 @@ class Lock:
     - `TimeoutError`, `subprocess.TimeoutExpired`, `concurrent.futures.CancelledError` or `LockLostError`.
     - An exception group, because a task group cancels its other tasks when one fails.
 
-    So does an `async with` body that suppresses the cancellation of its task.
+    So does an `async with` body that suppresses the cancellation of its task. The library cannot detect:
+
+    - A timeout that the body handles itself, as with `anyio.move_on_after`. Put the limit around the `with` statement, or
+      let its exception propagate.
+    - A driver's own timeout or connection error that is not caused by a `TimeoutError`. Raise one from it.
+    - Threads and tasks that outlive the body, such as the other tasks of a failed `asyncio.gather`. Wait for them in the body.
 
     The outermost statement waits for the delay, unless its lock is lost. `async with` raises a further cancellation only
     after that. Another exception, such as a second Ctrl-C, ends the wait but not the delay, for which a normal exit waits.
+    After `os._exit` or a fatal signal, the lock expires after its `ttl`.
     """
 
     def __init__(self, lease: Lease, release_delay: float) -> None:
