@@ -1,7 +1,6 @@
-"""Members that start in turn with the deployment guide's command wait for `quorate init`, and get the highest feature level."""
+"""Members that start in turn with the deployment guide's settings wait for `quorate init`, and get the highest feature level."""
 
 import json
-import re
 import shlex
 import ssl
 from pathlib import Path
@@ -9,7 +8,7 @@ from pathlib import Path
 from launcher import eventually
 
 from .containers import Container, engine, get, new_address
-from .hosts import ENDPOINT_NAME, documented
+from .hosts import ENDPOINT_NAME, documented, member_command
 from .image import create_keys
 from .tools import say
 
@@ -53,6 +52,5 @@ def check(image: Path) -> None:
 
 
 def arguments(member: int) -> list[str]:
-    command = documented("deploying.md", "quorate serve --id 1")
-    command = re.sub(r"(--id |-addr 10\.0\.0\.)1", rf"\g<1>{member}", command)
+    command = member_command(member)
     return shlex.split(command.replace("10.0.0.", "q").replace("authority.pem", "/keys/authority.pem"))[1:]

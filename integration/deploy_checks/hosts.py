@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import subprocess
+import tomllib
 from pathlib import Path
 
 from launcher import eventually
@@ -22,6 +23,18 @@ def documented(page: str, start: str) -> str:
     commands: list[str] = re.findall(rf"^{re.escape(start)}[^#\n]*", text, re.MULTILINE)
     assert commands, f"{page} has no command `{start}`"
     return commands[0]
+
+
+def member_command(member: int) -> str:
+    """Starts a member without the package: the settings of the deployment guide become flags, except for those of the socket."""
+    page = (ROOT / "docs/operations/deploying.md").read_text()
+    settings = tomllib.loads(re.findall(r"```toml\n(.*?)```", page, re.DOTALL)[0])
+    settings["id"] = member
+    settings["ensemble"] = ",".join(f"{id}={address}" for id, address in settings["ensemble"].items())
+    settings["tls_names"] = ",".join(settings["tls_names"])
+    settings["tls_authority"] = Path(settings["tls_authority"]).name
+    flags = (f"--{key.replace('_', '-')} {value}" for key, value in settings.items() if not key.startswith("client_socket"))
+    return " ".join(["quorate serve", *flags])
 
 
 class Hosts:

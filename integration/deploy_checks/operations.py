@@ -16,7 +16,7 @@ from pathlib import Path
 from launcher import eventually
 
 from .containers import enter
-from .hosts import Hosts, documented
+from .hosts import Hosts, documented, member_command
 from .prometheus import MEMBERS, OBSERVERS, SPEEDUP, Prometheus
 from .tools import output, say
 from .workers import DAY, HOUR, Workers
@@ -101,10 +101,8 @@ class Scenario:
 def deploy(scenario: Scenario) -> None:
     hosts = scenario.hosts
     hosts.run(documented("deploying.md", "quorate tls init"))
-    first = documented("deploying.md", "quorate serve --id 1")
     for member in [1, 2, 3]:
-        command = re.sub(r"(--id |-addr 10\.0\.0\.)1", rf"\g<1>{member}", first)
-        hosts.serve(member, f"{command} {FEED}")
+        hosts.serve(member, member_command(member))
     scenario.set_members(1, 2, 3)
     hosts.run(documented("deploying.md", "quorate tls issue operator"))
     for start in ["export QUORATE_TLS_CA", "export QUORATE_ENDPOINT"]:

@@ -9,6 +9,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
+from .hosts import ENDPOINT_NAME, documented
 from .tools import DEPLOY, TIMEOUT, output, say
 
 
@@ -56,10 +57,11 @@ def check_unit(installed: Path) -> None:
 
 
 def initialize(installed: Path) -> None:
-    """Runs the README's commands."""
-    script = re.findall(r"(?m)^quorate tls issue operator\nquorate init .*", (DEPLOY / "README.md").read_text())[0]
+    """Runs the deployment guide's commands."""
+    starts = ["quorate tls issue operator", "export QUORATE_TLS_CA", "export QUORATE_ENDPOINT", "quorate init"]
+    script = "\n".join(documented("deploying.md", start) for start in starts)
     path = f"PATH={installed}/usr/bin:{os.environ['PATH']}"
-    output("env", "-C", installed / "etc/quorate", path, "sh", "-ec", script.replace("q1.example.com", "localhost"))
+    output("env", "-C", installed / "etc/quorate", path, "sh", "-ec", script.replace(ENDPOINT_NAME, "localhost"))
 
 
 def start(installed: Path) -> str:

@@ -42,7 +42,7 @@ def documented_job(page: Path, name: str) -> Document:
 class Prometheus:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        jobs = [documented_job(DEPLOY / "README.md", MEMBERS), documented_job(ROOT / "docs/operations/observers.md", OBSERVERS)]
+        jobs = [documented_job(ROOT / "docs/operations/deploying.md", name) for name in [MEMBERS, OBSERVERS]]
         jobs.append({"job_name": "services", "file_sd_configs": [{"files": ["services.json"], "refresh_interval": "1s"}]})
         intervals = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
         config = {"global": intervals, "rule_files": RULE_FILES, "scrape_configs": jobs}

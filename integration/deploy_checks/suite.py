@@ -1,11 +1,14 @@
 """Runs all checks of .ci/deploy."""
 
+import os
+import subprocess
+import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from . import bootstrap, chart, compose, containers, image, mesh, monitoring, network_policies, package, pods, unit
-from .tools import DEPLOY, output
+from .tools import DEPLOY, ROOT, output, say
 
 
 def check_all(binary: Path) -> None:
@@ -16,9 +19,19 @@ def check_all(binary: Path) -> None:
         root = Path(scratch, "image")
         output(DEPLOY / "container/root", binary, root)
         metrics += check(root)
+        check_production(next(Path(scratch).glob("*.deb")))
     mesh.check(binary)
     monitoring.check_metrics(metrics)
     monitoring.check_rules()
+
+
+def check_production(deb: Path) -> None:
+    """Its machines have the manual's addresses, so it needs a network of its own."""
+    if not containers.HAS_USERS:
+        say("SKIPPED: the deployment guide under systemd needs root")
+        return
+    command = ["unshare", "--net", "--mount", sys.executable, "-B", "-m", "deploy_checks.production", str(deb)]
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT / "integration")}, check=True)
 
 
 def check(root: Path) -> str:

@@ -1,4 +1,4 @@
-"""The third-party programs that `.ci/peers deploy` fetches, and small helpers."""
+"""The third-party programs that `.ci/peers deploy prometheus` fetches, and small helpers."""
 
 import os
 import subprocess
@@ -20,9 +20,10 @@ Document = dict[str, Any]
 
 
 def fetch() -> None:
-    subprocess.run([ROOT / ".ci/peers", "deploy"], env=os.environ | {"QUORATE_PEERS": str(PEERS)}, check=True)
-    if not (PEERS / "deploy/.complete").exists():
-        raise SystemExit(f"failed to fetch the tools for deploy/; see {PEERS}/deploy.log")
+    subprocess.run([ROOT / ".ci/peers", "deploy", "prometheus"], env=os.environ | {"QUORATE_PEERS": str(PEERS)}, check=True)
+    for part in ["deploy", "prometheus"]:
+        if not (PEERS / part / ".complete").exists():
+            raise SystemExit(f"failed to fetch the tools for deploy/; see {PEERS}/{part}.log")
 
 
 def say(text: str) -> None:
