@@ -131,6 +131,8 @@ pub async fn body(request: Request, bytes_max: usize) -> Result<Bytes, ApiError>
 }
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
+    // A body can be a file that was saved on Windows, with a byte-order mark.
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
     if has_too_many_values(json) {
         return Err(ApiError::too_large(format!(
             "cannot parse the request body: it has more than {VALUES_MAX} JSON values; send less in one request"

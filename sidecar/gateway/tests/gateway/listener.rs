@@ -128,6 +128,31 @@ async fn a_client_that_sends_an_oversized_body_to_the_end_receives_the_error() {
 }
 
 #[quorate_testkit::test]
+async fn body_may_start_with_a_byte_order_mark() {
+    let h = Harness::start(1).await;
+
+    let reply = h.http(1).send(Method::POST, "/api/v1/locks/acquire", "\u{feff}{\"path\": \"/lock\"}").await;
+
+    assert!(reply.ok()["token"].is_u64());
+}
+
+#[quorate_testkit::test]
+async fn headers_above_64_kib_are_rejected() {
+    let h = Harness::start(1).await;
+    let head =
+        |padding| format!("GET /api/v1/services HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "y".repeat(padding));
+
+    for (bytes, status) in [(65_536, "200"), (65_537, "431"), (100_000, "431")] {
+        let mut socket = TcpStream::connect(h.address(1, "http")).await.unwrap();
+        socket.write_all(head(bytes - head(0).len()).as_bytes()).await.unwrap();
+        let mut response = [0; "HTTP/1.1 200".len()];
+        socket.read_exact(&mut response).await.unwrap();
+
+        assert_eq!(String::from_utf8_lossy(&response), format!("HTTP/1.1 {status}"), "{bytes} bytes");
+    }
+}
+
+#[quorate_testkit::test]
 async fn a_connection_beyond_the_limit_is_closed_until_another_one_closes() {
     let builder =
         TestEnsemble::builder().members(1).settings(|settings| settings.listeners.connections_per_address = 1);

@@ -69,6 +69,7 @@ async fn serve_connection(connection: Connection, router: Router, stop: Cancella
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(limits::ADMIN_HEAD_READ_MAX)
+        .max_header_size(limits::ADMIN_HEAD_BYTES_MAX)
         .max_buf_size(limits::ADMIN_HEAD_BYTES_MAX)
         .max_headers(limits::ADMIN_HEADERS_MAX);
     let serving = http.serve_connection(TokioIo::new(connection), TowerToHyperService::new(router));

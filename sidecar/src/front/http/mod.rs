@@ -174,6 +174,7 @@ impl Server {
         http.timer(TokioTimer::new())
             .writev(true)
             .header_read_timeout(limits::HTTP_IDLE_MAX)
+            .max_header_size(limits::HTTP_HEAD_BYTES_MAX)
             .max_buf_size(limits::HTTP_HEAD_BYTES_MAX);
         let serving = http.serve_connection(TokioIo::new(connection), service);
         // A child token, so that polling it does not contend with other connections.
