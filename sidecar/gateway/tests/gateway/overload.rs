@@ -18,7 +18,8 @@ const WAITING_REQUESTS: usize = 82;
 const WAITING_RENEWALS: usize = 89;
 
 async fn start() -> Harness {
-    let builder = timeouts::ensemble(1).memory_limit(32 << 20);
+    // With one more listener, a limit of 1,024 open files would allow fewer connections than the memory does.
+    let builder = timeouts::ensemble(1).memory_limit(32 << 20).settings(|settings| settings.zookeeper.address = None);
     Harness::with(builder, |_, _| {}).await
 }
 
