@@ -204,7 +204,7 @@ impl Boot {
     /// to calls to outside hosts.
     ///
     /// After 307 or 308, the target also receives the body, as you passed it to the request. A streamed body cannot be sent
-    /// again, so the call returns the redirect, which `error_for_status` accepts.
+    /// again, so the call then fails.
     ///
     /// # Errors
     /// Fails if a name or a setting is invalid, or if the instances of a service cannot be read.

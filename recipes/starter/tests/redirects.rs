@@ -1,6 +1,6 @@
 //! What the target of a redirect receives.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     Router,
@@ -15,7 +15,7 @@ use quorate_starter::{Boot, HttpClient, Result, Service, testing::TestService};
 use quorate_testkit::wait::eventually;
 use reqwest::{Request, Response};
 use reqwest_middleware::{ClientBuilder, Next};
-use tokio::{net::TcpListener, sync::oneshot};
+use tokio::{net::TcpListener, sync::oneshot, time::sleep};
 
 /// Serves `/STATUS?LOCATION` with a redirect, and `/echo` with the method, the names of the headers and the body.
 async fn server() -> SocketAddr {
@@ -142,14 +142,20 @@ async fn redirect_to_https_keeps_its_request_only_on_the_same_host() -> Result<(
 }
 
 #[quorate_testkit::test]
-async fn caller_of_a_streamed_upload_receives_the_redirect() -> Result<()> {
+async fn redirected_upload_of_a_stream_is_an_error() -> Result<()> {
     let [instance, storage] = [server().await, server().await];
     let (http, _running) = client(&[instance]).await?;
 
     for first in ["billing".to_owned(), instance.to_string()] {
-        let request = http.put(format!("http://{first}/307?http://{storage}/echo"));
-        let response = request.body(reqwest::Body::wrap("data".to_owned())).send().await?;
-        assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
+        let upload = |method, path| {
+            http.request(method, format!("http://{first}/{path}")).body(reqwest::Body::wrap("data".to_owned())).send()
+        };
+        for path in [format!("307?http://{storage}/echo"), "308?/echo".to_owned(), "301?/echo".to_owned()] {
+            let error = describe(upload(Method::PUT, path).await.unwrap_err());
+            assert!(error.contains("the body is a stream"), "{error}");
+        }
+        let result = upload(Method::POST, format!("303?http://{storage}/echo")).await?.text().await?;
+        assert!(result.starts_with("GET "), "{result}");
     }
     Ok(())
 }
@@ -180,6 +186,24 @@ async fn loop_between_servers_and_a_silent_target_are_errors() -> Result<()> {
     let error = describe(http.get(format!("http://billing/302?http://{looping}/")).send().await.unwrap_err());
     assert!(error.contains("too many redirects"), "{error}");
     let request = http.get(format!("http://billing/302?http://{}/", silent.local_addr()?));
-    assert!(request.timeout(std::time::Duration::from_millis(300)).send().await.unwrap_err().is_timeout());
+    assert!(request.timeout(Duration::from_millis(300)).send().await.unwrap_err().is_timeout());
+    Ok(())
+}
+
+#[quorate_testkit::test]
+async fn default_timeout_covers_the_call_and_its_redirects() -> Result<()> {
+    let target = server().await;
+    let slow = |location: String| {
+        let redirect = async move || {
+            sleep(Duration::from_secs(6)).await;
+            Redirect::to(&location)
+        };
+        Router::new().route("/echo", get(async || ())).route("/slow", get(redirect))
+    };
+    let outside = serve(async |_| slow(format!("http://{target}/echo"))).await;
+    let instance = serve(async |_| slow(format!("http://{outside}/slow"))).await;
+    let (http, _running) = client(&[instance]).await?;
+
+    assert!(http.get("http://billing/slow").send().await.unwrap_err().is_timeout());
     Ok(())
 }

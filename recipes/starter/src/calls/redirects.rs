@@ -46,7 +46,7 @@ tokio::task_local! {
 enum RedirectError {
     #[error(
         "cannot follow the redirect to {origin}: the body is a stream, which cannot be sent again; send the request to \
-         that server directly"
+         the redirect's target directly, or pass the body as bytes"
     )]
     Stream { origin: String },
     #[error("too many redirects between servers; check them for a loop")]
@@ -119,7 +119,8 @@ pub(super) struct Redirectable {
     request: Request,
     /// Whether `request` lacks its body, which is a stream.
     is_streamed: bool,
-    timeout: Duration,
+    /// `None` if only each attempt is limited.
+    timeout: Option<Duration>,
     started: Instant,
 }
 
@@ -133,7 +134,7 @@ impl Redirectable {
         Self {
             is_streamed: original.body().is_some() && request.body().is_none(),
             request,
-            timeout: original.timeout().copied().unwrap_or(TIMEOUT_DEFAULT),
+            timeout: original.timeout().copied(),
             started: Instant::now(),
         }
     }
@@ -146,26 +147,34 @@ impl Redirectable {
         mut call: Option<ServiceCall>,
     ) -> Result<Response> {
         let has_default_timeout = call.as_ref().is_some_and(|call| call.has_default_timeout);
+        let timeout = if has_default_timeout { self.timeout } else { self.timeout.or(Some(TIMEOUT_DEFAULT)) };
         for _ in 0..=REDIRECTS_MAX {
             let Some(Chain { statuses, pending: Some(location) }) = response.extensions_mut().remove() else {
-                return Ok(response);
+                return self.check_body_was_sent(&response).map(|()| response).map_err(Error::middleware);
             };
             // Another port of an instance's host bypasses the proxy too.
             call = call.filter(|_| location.host() == response.url().host());
             let mut request = self.redirect(&statuses, location).map_err(Error::middleware)?;
+            *request.timeout_mut() = timeout.map(|timeout| timeout.saturating_sub(self.started.elapsed()));
             drop(response);
             let execute = |request| observe(client.execute(request).map_err(Error::from));
             let send = async {
-                if has_default_timeout {
-                    return default_timeout::send(request, execute).await;
-                }
-                *request.timeout_mut() = Some(self.timeout.saturating_sub(self.started.elapsed()));
-                execute(request).await
+                if has_default_timeout { default_timeout::send(request, execute).await } else { execute(request).await }
             };
             // Boxed, because few calls need this large future.
             response = CALL.scope(call.clone(), Box::pin(send)).await?;
         }
         Err(Error::middleware(RedirectError::TooMany))
+    }
+
+    /// reqwest returns a redirect that needs a streamed body again, without consulting [`policy`].
+    fn check_body_was_sent(&self, response: &Response) -> std::result::Result<(), RedirectError> {
+        let is_unfollowed = self.is_streamed && matches!(response.status().as_u16(), 301 | 302 | 307 | 308);
+        let location = || response.url().join(response.headers().get(header::LOCATION)?.to_str().ok()?).ok();
+        match is_unfollowed.then(location).flatten() {
+            Some(location) => Err(RedirectError::Stream { origin: location.origin().ascii_serialization() }),
+            None => Ok(()),
+        }
     }
 
     /// Derives the next request as reqwest would. See RFC 9110, section 15.4.
