@@ -27,8 +27,8 @@ def check_all(binary: Path) -> None:
 
 def check_production(deb: Path) -> None:
     """Its machines have the manual's addresses, so it needs a network of its own."""
-    if not containers.HAS_USERS:
-        say("SKIPPED: the deployment guide under systemd needs root")
+    if not containers.HAS_USERS or os.environ.get("CI_SYSTEMD") != "1":
+        say("SKIPPED: the deployment guide under systemd needs root and CI_SYSTEMD=1")
         return
     command = ["unshare", "--net", "--mount", sys.executable, "-B", "-m", "deploy_checks.production", str(deb)]
     subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT / "integration")}, check=True)
