@@ -90,6 +90,7 @@ fn local_client_is_denied_until_the_rule_in_the_denial_is_applied() {
         ensure!(zookeeper.ask(get_data("/", false)).await == Err(ErrorCode::NO_AUTH));
         ensure!(zookeeper.create("/a", "", 0).await == Err(ErrorCode::NO_AUTH));
         ensure!(four_letter_word(cluster, "conf").await?.contains("is not executed"));
+        ensure!(four_letter_word(cluster, "conf").await?.contains(rule));
         ensure!(four_letter_word(cluster, "ruok").await? == "imok");
         ensure!(!run_until_exit(words(&can_write)).await?.status.success());
         let is_logged = async || cluster.log(1).find("rejected a ZooKeeper client").context("not yet");

@@ -19,8 +19,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) async fn answer(word: FourLetterWord, stream: &mut FrameStream, service: &ZookeeperService) {
     let text = if !service.settings.zookeeper.four_letter_words.allow(word) {
         format!("{word} is not executed because it is not in the whitelist.\n")
-    } else if !is_authorized(word, stream, service) {
-        format!("{word} is not executed because it is for operators.\n")
+    } else if let Err(reason) = authorize(word, stream, service) {
+        format!("{word} is not executed because {reason}.\n")
     } else {
         text(word, service).await
     };
@@ -29,15 +29,17 @@ pub(crate) async fn answer(word: FourLetterWord, stream: &mut FrameStream, servi
     stream.finish().await;
 }
 
-/// Whether the client may run `word`. The words of health probes are open to all. Those that expose sessions or reset
-/// statistics need the `sessions` permission.
-fn is_authorized(word: FourLetterWord, stream: &FrameStream, service: &ZookeeperService) -> bool {
+/// Fails with the reason unless the client may run `word`. The words of health probes are open to all.
+/// Those that expose sessions or reset statistics need the `sessions` permission.
+fn authorize(word: FourLetterWord, stream: &FrameStream, service: &ZookeeperService) -> Result<(), String> {
     use FourLetterWord as W;
 
     let identify = || service.access.identify(Some(&stream.caller()), None);
     let op = match word {
-        W::Ruok | W::Srvr | W::Isro => return true,
-        W::Mntr | W::Conf | W::Envi | W::Dirs | W::Gtmk | W::Hash => return identify().is_ok(),
+        W::Ruok | W::Srvr | W::Isro => return Ok(()),
+        W::Mntr | W::Conf | W::Envi | W::Dirs | W::Gtmk | W::Hash => {
+            return identify().map(drop).map_err(|denied| format!("the client is not admitted: {}", denied.0));
+        }
         W::Stat => "stat",
         W::Cons => "cons",
         W::Dump => "dump",
@@ -52,9 +54,10 @@ fn is_authorized(word: FourLetterWord, stream: &FrameStream, service: &Zookeeper
     let may_read = |requester: &Requester| {
         service.member.replica().read(|tree| !tree.access().refuses(&requester.1.identities, AccessRequest::Read("/")))
     };
-    identify().is_ok_and(|requester| {
+    let is_operator = identify().is_ok_and(|requester| {
         service.access.check(&requester, Right::Sessions, op).is_ok() && (!names_nodes || may_read(&requester))
-    })
+    });
+    if is_operator { Ok(()) } else { Err("it is for operators".to_owned()) }
 }
 
 async fn text(word: FourLetterWord, service: &ZookeeperService) -> String {
