@@ -6,7 +6,7 @@
 name: quorate
 
 x-server: &server
-  image: quorate:0.9.0
+  image: quorate:0.10.0
   # The service quorate-1 builds the image.
   pull_policy: never
   restart: unless-stopped

@@ -1,6 +1,6 @@
 # Build from the root of the repository:
 #
-#   docker build -f deploy/container/Dockerfile -t quorate:0.9.0 .
+#   docker build -f deploy/container/Dockerfile -t quorate:0.10.0 .
 #
 # Apart from the base image, the build downloads only crates.
 FROM rust:1-slim-bookworm AS build

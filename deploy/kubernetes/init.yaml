@@ -47,7 +47,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
       initContainers:
         - name: prepare
-          image: quorate:0.9.0
+          image: quorate:0.10.0
           args:
             - tls
             - issue
@@ -75,7 +75,7 @@ spec:
           volumeMounts: [{ name: tmp, mountPath: /tmp }, { name: certificate, mountPath: /etc/quorate, readOnly: true }]
       containers:
         - name: quorate
-          image: quorate:0.9.0
+          image: quorate:0.10.0
           args:
             - __kubernetes
             - init

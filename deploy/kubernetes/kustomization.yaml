@@ -10,7 +10,7 @@ resources:
 images:
   - name: quorate
     newName: quorate
-    newTag: 0.9.0
+    newTag: 0.10.0
 # Uncomment to use the OrderedReady pod management policy:
 #patches:
 #  - path: ordered.patch.yaml

@@ -47,7 +47,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: quorate }
       containers:
         - name: quorate
-          image: quorate:0.9.0
+          image: quorate:0.10.0
           args: [serve, --log-format=json]
           env:
             - name: QUORATE_ID

@@ -94,7 +94,7 @@ spec:
             - { name: quorate-data, mountPath: /var/lib/quorate, subPathExpr: "$(OBSERVER_NAMESPACE)/quorate/default" }
       containers:
         - name: quorate
-          image: quorate:0.9.0
+          image: quorate:0.10.0
           args: [serve, --log-format=json]
           startupProbe:
             httpGet: { path: /livez, port: 7301, scheme: HTTPS }

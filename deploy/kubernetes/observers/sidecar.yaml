@@ -23,7 +23,7 @@ spec:
         # because an ensemble outage would remove every pod from its Service.
         - name: quorate
           restartPolicy: Always
-          image: quorate:0.9.0
+          image: quorate:0.10.0
           args: [serve, --log-format=json]
           startupProbe:
             httpGet: { path: /livez, port: 7301, scheme: HTTPS }
