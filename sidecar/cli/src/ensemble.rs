@@ -6,7 +6,7 @@ use std::{
     fs::File,
     io::{self, Read as _},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Once},
     time::{Duration, Instant},
 };
 
@@ -20,7 +20,7 @@ use quorate_tls::{Certificates, Connector, Own, Sources};
 use super::{
     exit::{self, Exit, Failure},
     namespace,
-    output::Format,
+    output::{self, Format},
     signals::{LEAVING_MAX, Stop},
 };
 use crate::server_settings::{path, typed};
@@ -159,7 +159,10 @@ impl Ensemble {
         };
         match (&self.tls_cert, &self.tls_key) {
             (None, None) => Ok(tls),
-            (Some(certificate), Some(key)) => Ok(tls.certificate(certificate, key)),
+            (Some(certificate), Some(key)) => {
+                self.warn_if_certificate_is_unused()?;
+                Ok(tls.certificate(certificate, key))
+            }
             (Some(file), None) | (None, Some(file)) => {
                 Err(Failure::new(Exit::Usage, "--tls-cert and --tls-key must be passed together")
                     .context(format_args!("cannot load the client certificate from {} alone", file.display()))
@@ -170,6 +173,19 @@ impl Ensemble {
                     }))
             }
         }
+    }
+
+    fn warn_if_certificate_is_unused(&self) -> Result<(), Failure> {
+        static WARNING: Once = Once::new();
+
+        let has_socket = Admin::new(&self.endpoint)?.endpoints().iter().any(|endpoint| endpoint.starts_with("unix:"));
+        let has_token = self.token_file.is_some() || std::env::var_os("QUORATE_TOKEN").is_some();
+        if has_socket && !has_token && self.user().is_none() {
+            WARNING.call_once(|| {
+                output::message("warning: the client certificate is not used on a Unix socket; pass --token-file");
+            });
+        }
+        Ok(())
     }
 
     /// Applies --timeout to a request.

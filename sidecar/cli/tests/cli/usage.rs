@@ -173,6 +173,18 @@ fn invalid_arguments_are_usage_errors() {
 }
 
 #[test]
+fn certificate_without_a_token_on_a_socket_causes_one_warning() {
+    let warnings = |endpoint, more: &[&str]| {
+        let mut command = quorate(["ls", "/", "--timeout", "50ms", "--tls-cert", "a.pem", "--tls-key", "a-key.pem"]);
+        run(command.args(["--endpoint", endpoint]).args(more)).err.matches("certificate is not used").count()
+    };
+
+    assert_eq!(warnings("unix:missing.sock", &[]), 1);
+    assert_eq!(warnings("unix:missing.sock", &["--token-file", "a.token"]), 0);
+    assert_eq!(warnings(NOBODY, &[]), 0);
+}
+
+#[test]
 fn closed_stdout_exits_silently_with_code_141() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
