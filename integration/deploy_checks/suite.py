@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from . import bootstrap, chart, compose, containers, image, mesh, monitoring, network_policies, package, pods, unit
-from .tools import DEPLOY, ROOT, output, say
+from .tools import DEPLOY, ROOT, output
 
 
 def check_all(binary: Path) -> None:
@@ -19,7 +19,8 @@ def check_all(binary: Path) -> None:
         root = Path(scratch, "image")
         output(DEPLOY / "container/root", binary, root)
         metrics += check(root)
-        check_production(next(Path(scratch).glob("*.deb")))
+        if os.environ.get("CI_SYSTEMD") == "1":
+            check_production(next(Path(scratch).glob("*.deb")))
     mesh.check(binary)
     monitoring.check_metrics(metrics)
     monitoring.check_rules()
@@ -27,9 +28,7 @@ def check_all(binary: Path) -> None:
 
 def check_production(deb: Path) -> None:
     """Its machines have the manual's addresses, so it needs a network of its own."""
-    if not containers.HAS_USERS or os.environ.get("CI_SYSTEMD") != "1":
-        say("SKIPPED: the deployment guide under systemd needs root and CI_SYSTEMD=1")
-        return
+    assert containers.HAS_USERS, "the deployment guide under systemd needs root"
     command = ["unshare", "--net", "--mount", sys.executable, "-B", "-m", "deploy_checks.production", str(deb)]
     subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT / "integration")}, check=True)
 

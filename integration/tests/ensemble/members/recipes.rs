@@ -7,8 +7,29 @@ use tokio::time::timeout;
 
 use super::*;
 
-const PAGES: [&str; 3] =
-    ["docs/operations/deploying.md", "docs/operations/membership.md", "docs/operations/backup-and-recovery.md"];
+const PAGES: [&str; 2] = ["docs/operations/membership.md", "docs/operations/backup-and-recovery.md"];
+
+/// Starts the ensemble that the pages assume. The deployment guide needs systemd, so `.ci/deploy` follows it.
+const DEPLOYMENT: &str = r"
+## Start three members
+```
+quorate tls init
+quorate serve --id 1 --data-dir /var/lib/quorate \
+  --ensemble 1=10.0.0.1:7201,2=10.0.0.2:7201,3=10.0.0.3:7201 \
+  --peer-addr 10.0.0.1:7201 --client-addr 10.0.0.1:7101 --admin-addr 10.0.0.1:7301 \
+  --tls-authority authority.pem --tls-names quorate.example.com
+```
+## Connect as an operator
+```
+quorate tls issue operator --authority authority.pem
+export QUORATE_TLS_CA=ca.pem QUORATE_TLS_CERT=operator.pem QUORATE_TLS_KEY=operator-key.pem
+export QUORATE_ENDPOINT=https://quorate.example.com:7101
+quorate init
+quorate check
+quorate member list
+quorate session list
+```
+";
 
 /// Admits the test's own plaintext clients, without any administrative permission.
 const ADMIT_LOCAL: &str =
@@ -20,7 +41,7 @@ fn recipes() -> Result<Vec<(String, Vec<String>)>> {
     let pages = PAGES.iter().map(|page| fs::read_to_string(root.join(page))).collect::<Result<String, _>>()?;
     let mut recipes = Vec::<(String, Vec<String>)>::new();
     let mut in_block = false;
-    for line in pages.replace("\\\n", "").replace("&&\n", "&&").lines() {
+    for line in format!("{DEPLOYMENT}{pages}").replace("\\\n", "").replace("&&\n", "&&").lines() {
         if line.starts_with("```") {
             in_block = !in_block;
         } else if in_block {
