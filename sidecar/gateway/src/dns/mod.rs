@@ -105,7 +105,10 @@ pub(crate) struct BindError {
 fn bind_advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse => "free the port, or change --dns-addr",
-        io::ErrorKind::PermissionDenied => "grant CAP_NET_BIND_SERVICE, or use a port above 1023 in --dns-addr",
+        io::ErrorKind::PermissionDenied => {
+            "use a port above 1023 in --dns-addr, or grant CAP_NET_BIND_SERVICE and disable systemd's PrivateUsers=; \
+             see docs/guides/unmodified-software.md#port-53"
+        }
         _ => "check that --dns-addr is an address of this host",
     }
 }
