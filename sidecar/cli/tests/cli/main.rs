@@ -15,6 +15,7 @@ mod inspect_scale;
 mod lock;
 mod logs;
 mod long_lists;
+mod manual_policies;
 mod members;
 mod membership;
 mod memory_warnings;
