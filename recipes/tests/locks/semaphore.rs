@@ -2,12 +2,13 @@
 
 use std::{
     future::pending,
+    ops::Deref,
     sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
-use quorate_recipes::{Error, LockError, LostReason, Semaphore, lock::WaitEvent};
+use quorate_recipes::{Election, Error, Hold, LockError, LostReason, Mutex, RwLock, Semaphore, lock::WaitEvent};
 use tokio::{sync::oneshot, time::sleep};
 
 use super::support::{PATIENCE, Waiter, assert_queue_is_empty, children, client, expire, in_time, patient_ensemble};
@@ -203,4 +204,33 @@ async fn run_rejects_more_permits_than_the_limit() {
     let result = semaphore.run(3, async |_| Ok(())).await;
 
     assert!(matches!(result, Err(LockError::Rejected { .. })), "{result:?}");
+}
+
+#[quorate_testkit::test]
+async fn semaphore_and_other_recipes_at_one_path_hold_together_in_either_order() {
+    let ensemble = patient_ensemble(1).await;
+    let other = client(&ensemble).await;
+    let semaphore = Semaphore::new(&client(&ensemble).await, PATH, 1).unwrap();
+    let mutex = Mutex::new(&other, PATH).unwrap();
+    let rw_lock = RwLock::new(&other, PATH).unwrap();
+    let election = Election::builder(&other, PATH).build().unwrap();
+
+    assert_holds_next_to(&semaphore, async || mutex.lock().await.unwrap()).await;
+    assert_holds_next_to(&semaphore, async || rw_lock.read().await.unwrap()).await;
+    assert_holds_next_to(&semaphore, async || rw_lock.write().await.unwrap()).await;
+    assert_holds_next_to(&semaphore, async || election.campaign().await.unwrap()).await;
+}
+
+/// Acquires the other recipe before the only permit, and then again after it.
+async fn assert_holds_next_to<G: Deref<Target = Hold>>(semaphore: &Semaphore, acquire: impl AsyncFn() -> G) {
+    let earlier = in_time(acquire()).await;
+    let permit = semaphore.try_acquire(1).await.unwrap().expect("the other holder takes no permit");
+    earlier.verify().await.unwrap();
+    drop(earlier);
+
+    let later = in_time(acquire()).await;
+    later.verify().await.unwrap();
+    permit.verify().await.unwrap();
+    assert!(semaphore.try_acquire(1).await.unwrap().is_none());
+    permit.release().await.unwrap();
 }
