@@ -36,6 +36,9 @@ mod manual {
     mod observing_a_service {}
     #[doc = include_str!("../../docs/guides/partitions.md")]
     mod partitions {}
+    // Its blocks need the `postgres` feature, so the test `postgres_patterns` compiles them instead.
+    #[doc = include_str!("../../docs/guides/postgresql.md")]
+    mod postgresql {}
     #[doc = include_str!("../../docs/guides/registration-and-health.md")]
     mod registration_and_health {}
     #[doc = include_str!("../../docs/guides/settings.md")]
