@@ -41,7 +41,7 @@ mode = \"off\"
 # [oncall]
 # who = [\"x509:CN=ann\"]
 # read = [\"/\"]
-# ensemble = [\"sessions\", \"expire\", \"leader\"]    # also snapshot, upgrade, access
+# ensemble = [\"sessions\", \"expire\", \"leader\"]    # also snapshot, backup, upgrade, members, access
 ";
 
 /// Manage the access policy and tokens

@@ -84,7 +84,8 @@ pub(crate) struct Lock {
     #[arg(long, group = "kind")]
     write: bool,
 
-    /// Hold one permit of a semaphore, so that at most N commands run at the same time; all must pass the same N
+    /// Hold one permit of a semaphore, so that at most N commands run at the same time; all must pass the same N, and a
+    /// command without this option does not count
     #[arg(long, group = "kind", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     permits: Option<u32>,
 
