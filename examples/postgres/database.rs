@@ -245,7 +245,7 @@ async fn two_replicas_publish_each_transfer_once_and_in_order() -> Result<()> {
     }
 
     for expected in ["1 a", "2 b", "3 c"] {
-        audit.expect(expected).await.send(StatusCode::OK).unwrap();
+        audit.expect(expected).await.send(StatusCode::NO_CONTENT).unwrap();
     }
     eventually("an empty outbox", async || database.events().await.unwrap().is_empty()).await;
     assert!(audit.0.is_empty());
@@ -262,14 +262,14 @@ async fn event_that_commits_after_a_higher_id_is_published() -> Result<()> {
 
     let response = audit.expect("2 fast").await;
     slow.batch_execute("COMMIT").await?;
-    response.send(StatusCode::OK).unwrap();
+    response.send(StatusCode::NO_CONTENT).unwrap();
 
     audit.expect("1 slow").await;
     Ok(())
 }
 
 #[tokio::test]
-async fn rejected_event_is_sent_again_before_the_next() -> Result<()> {
+async fn unacknowledged_event_is_sent_again_before_the_next() -> Result<()> {
     let database = Database::create().await?;
     // The row with the higher ID is stored first, as happens when PostgreSQL reuses free space.
     database.db.batch_execute("INSERT INTO outbox OVERRIDING SYSTEM VALUE VALUES (2, 'b'), (1, 'a')").await?;
@@ -278,6 +278,7 @@ async fn rejected_event_is_sent_again_before_the_next() -> Result<()> {
 
     audit.expect("1 a").await.send(StatusCode::INTERNAL_SERVER_ERROR).unwrap();
     audit.expect("1 a").await.send(StatusCode::OK).unwrap();
+    audit.expect("1 a").await.send(StatusCode::NO_CONTENT).unwrap();
     audit.expect("2 b").await;
     Ok(())
 }
@@ -293,7 +294,7 @@ async fn next_leader_repeats_the_event_of_a_crashed_one() -> Result<()> {
 
     drop(first);
 
-    audit.expect("1 a").await.send(StatusCode::OK).unwrap();
+    audit.expect("1 a").await.send(StatusCode::NO_CONTENT).unwrap();
     audit.expect("2 b").await;
     Ok(())
 }
@@ -314,10 +315,10 @@ async fn paused_former_leader_deletes_no_undelivered_event() -> Result<()> {
     let mut paused = pin!(publish_next(&db, &http));
     tokio::select! {
         result = &mut paused => panic!("returned before the response: {result:?}"),
-        response = audit.expect("1 a") => response.send(StatusCode::OK).unwrap(),
+        response = audit.expect("1 a") => response.send(StatusCode::NO_CONTENT).unwrap(),
     }
     let _leader = database.start_publisher(former.replica()).await?;
-    audit.expect("1 a").await.send(StatusCode::OK).unwrap();
+    audit.expect("1 a").await.send(StatusCode::NO_CONTENT).unwrap();
     let _pending_response = audit.expect("2 b").await;
 
     paused.await?;

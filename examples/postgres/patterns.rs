@@ -82,7 +82,11 @@ async fn publish_next(db: &Client, http: &HttpClient) -> Result<()> {
     };
     let id: i64 = event.get("id");
     let request = http.post("http://audit/events").header("idempotency-key", id);
-    request.body(event.get::<_, String>("payload")).send().await?.error_for_status()?;
+    let status = request.body(event.get::<_, String>("payload")).send().await?.status();
+    // The receiver responds with 204. A 200 could come from a redirect to a login page.
+    if status != 204 {
+        return Err(format!("failed to deliver event {id}: status {status}").into());
+    }
     db.execute("DELETE FROM outbox WHERE id = $1", &[&id]).await?;
     Ok(())
 }
