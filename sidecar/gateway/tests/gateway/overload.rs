@@ -18,7 +18,7 @@ const WAITING_REQUESTS: usize = 82;
 const WAITING_RENEWALS: usize = 89;
 
 async fn start() -> Harness {
-    // With one more listener, a limit of 1,024 open files would allow fewer connections than the memory does.
+    // With one more listener, a limit of 1,024 open files would allow fewer connections than these tests need.
     let builder = timeouts::ensemble(1).memory_limit(32 << 20).settings(|settings| settings.zookeeper.address = None);
     Harness::with(builder, |_, _| {}).await
 }
@@ -217,7 +217,7 @@ async fn load_covers_all_servers_and_names_those_that_do_not_respond() {
 
 #[quorate_testkit::test]
 async fn view_at_the_watch_limit_is_refused_with_that_limit() {
-    let h = Harness::with(timeouts::ensemble(1).memory_limit(32 << 20), |_, _| {}).await;
+    let h = start().await;
     let mut client = h.client().await;
     let mut watches = Vec::new();
     // Ever shorter paths use up the rest of the limit.
