@@ -17,7 +17,7 @@ use tokio_postgres::NoTls;
 const ACCOUNT: &str = "ada";
 const CREATE: &str =
     "CREATE TABLE IF NOT EXISTS fenced_accounts (id text PRIMARY KEY, balance bigint NOT NULL, token bigint NOT NULL)";
-/// The tokens of a new ensemble start low again.
+/// Restores the balance and the token, so that the example can run again.
 const RESET: &str =
     "INSERT INTO fenced_accounts VALUES ($1, 100, 0) ON CONFLICT (id) DO UPDATE SET balance = 100, token = 0";
 const READ: &str = "UPDATE fenced_accounts SET token = $2 WHERE id = $1 AND token <= $2 RETURNING balance";
