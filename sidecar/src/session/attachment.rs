@@ -273,8 +273,11 @@ impl Attachment {
                 submits.push(Submit { tag, kind: SubmitKind::Ready(answer) });
                 continue;
             }
-            if let RequestKind::Write(Op::Leave { with_parent, .. }) = &mut request.kind {
-                *with_parent &= !self.sessions.replica.is_parent_expected();
+            let replica = &self.sessions.replica;
+            match &mut request.kind {
+                RequestKind::Write(Op::Join(join)) => join.omit_open_acl(replica.read(|tree| tree.level())),
+                RequestKind::Write(Op::Leave { with_parent, .. }) => *with_parent &= !replica.is_parent_expected(),
+                _ => {}
             }
             let kind = match request.kind {
                 RequestKind::Read { read, linearizable } => {

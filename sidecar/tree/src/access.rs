@@ -3,16 +3,13 @@
 //! Rules only grant permissions. Without a policy, everything is allowed. With one, a client that has no grant receives
 //! no data, names, counts or events. In trial mode nothing is denied, and members report what would have been.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, LazyLock},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Acl, CreateMode, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid, command::NewNode, history_path::HistoryPath,
-    levels::HISTORY_LEVEL, not_a_write, path::parent_of,
+    CreateMode, Identity, Join, MultiOp, Op, Refusal, Refused, Zxid, acl::OPEN, command::NewNode,
+    history_path::HistoryPath, levels::HISTORY_LEVEL, not_a_write, path::parent_of,
 };
 
 /// The replicated access policy and tokens of an ensemble. This is a stored format, so fields can only be added.
@@ -302,7 +299,6 @@ fn of_part(op: &MultiOp) -> AccessRequest<'_> {
 }
 
 pub(crate) fn to_create(create: NewNode<'_>) -> AccessRequest<'_> {
-    static OPEN: LazyLock<[Acl; 1]> = LazyLock::new(|| [Acl::open()]);
     let is_empty = create.data.is_none_or(<[u8]>::is_empty) && create.acl == *OPEN;
     match create.mode {
         CreateMode::Persistent | CreateMode::Container | CreateMode::Parent if is_empty => {
@@ -323,7 +319,7 @@ pub(crate) fn to_create(create: NewNode<'_>) -> AccessRequest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Check, Create, Delete, SetAcl, SetData};
+    use crate::{Acl, Check, Create, Delete, SetAcl, SetData};
 
     fn identity(scheme: &str, id: &str) -> Identity {
         Identity { scheme: scheme.into(), id: id.into() }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use sha1_smol::Sha1;
@@ -29,6 +30,9 @@ pub struct Identity {
     /// `anyone` for world, `user:base64(sha1(user:password))` for digest.
     pub id: String,
 }
+
+/// The ACL of most nodes.
+pub(crate) static OPEN: LazyLock<[Acl; 1]> = LazyLock::new(|| [Acl::open()]);
 
 /// The scheme of IP addresses, which are matched by network prefix.
 const IP: &str = "ip";

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use crate::{AccessRules, Acl, Identity, MemberId, SessionId, Zxid};
+use crate::{AccessRules, Acl, Identity, MemberId, SessionId, Zxid, acl::OPEN, levels::SINGLE_NODE_LEVEL};
 
 /// The number of ephemeral nodes that one command deletes when a session ends, plus any that were created in the same
 /// transaction as the last of them. Other writes can run between such commands.
@@ -269,7 +269,7 @@ impl Create {
 /// An entry of a wait queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Join {
-    /// The first node, which must be ephemeral and sequential. The other nodes get its ACL.
+    /// The first node, which must be ephemeral and sequential. All nodes get its [ACL](Self::acl).
     pub first: Create,
     /// The name of a second node with the same parent, mode and data. Empty if there is none.
     pub second: String,
@@ -278,6 +278,21 @@ pub struct Join {
     /// Whether the first node's name has its sequence number wherever a ZooKeeper client looks for one. Ignored below
     /// feature level 10, as by the members that do not know it.
     pub is_single: bool,
+}
+
+impl Join {
+    /// Returns the ACL of the entry's nodes. A single node that has none is open, as in the gRPC API.
+    #[must_use]
+    pub fn acl(&self) -> &[Acl] {
+        if self.is_single && self.first.acl.is_empty() { &*OPEN } else { &self.first.acl }
+    }
+
+    /// Omits an open ACL if the ensemble's feature level allows that, so that no member has to decode it.
+    pub fn omit_open_acl(&mut self, level: u32) {
+        if self.is_single && level >= SINGLE_NODE_LEVEL && self.first.acl == *OPEN {
+            self.first.acl.clear();
+        }
+    }
 }
 
 /// Replaces the data of a node.

@@ -44,5 +44,6 @@ pub const CONDITIONAL_LEVEL: u32 = 9;
 /// Zxids can follow the clock ([`Op::AdvanceZxid`](crate::Op::AdvanceZxid)).
 pub const CLOCK_LEVEL: u32 = 10;
 
-/// An entry of a wait queue can be a [single node](crate::Join::is_single), and can take its parent with it when it leaves.
+/// An entry of a wait queue can be a [single node](crate::Join::is_single), which can omit an open ACL, and can take its
+/// parent with it when it leaves.
 pub const SINGLE_NODE_LEVEL: u32 = 10;

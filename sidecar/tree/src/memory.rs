@@ -100,13 +100,18 @@ impl Tree {
         }
     }
 
-    fn growth_of_create<'a>(&self, Create { path, data, mode, acl }: &'a Create) -> Growth<'a> {
+    fn growth_of_create<'a>(&self, create: &'a Create) -> Growth<'a> {
+        self.growth_of_node(create, &create.acl)
+    }
+
+    fn growth_of_node<'a>(&self, Create { path, data, mode, .. }: &'a Create, acl: &[Acl]) -> Growth<'a> {
         use CreateMode::*;
         let data = data.as_ref().map_or(0, |data| data.len() as u64);
         let is_sequential =
             matches!(mode, EphemeralSequential | PersistentSequential | PersistentSequentialWithTtl { .. });
         // The node may be deleted just before this write, so a larger value still counts.
-        let bytes = match self.nodes.find(path).filter(|_| !is_sequential) {
+        let existing = if is_sequential { None } else { self.nodes.find(path) };
+        let bytes = match existing {
             Some(id) => data.saturating_sub(self.nodes.get(id).data.bytes() as u64),
             None => NODE_BYTES + path.len() as u64 + data,
         };
@@ -121,8 +126,9 @@ impl Tree {
         Growth { bytes: bytes + self.new_acl_bytes(acl), kind, path, entry_bytes: 0 }
     }
 
-    fn growth_of_join<'a>(&self, Join { first, second, .. }: &'a Join) -> Growth<'a> {
-        let node = self.growth_of_create(first);
+    fn growth_of_join<'a>(&self, join: &'a Join) -> Growth<'a> {
+        let Join { first, second, .. } = join;
+        let node = self.growth_of_node(first, join.acl());
         let entry_bytes = if second.is_empty() { node.bytes } else { 2 * node.bytes + second.len() as u64 };
         let (ancestors, _) = self.missing_ancestors(&first.path);
         let Some(path) = ancestors.first() else { return Growth { bytes: entry_bytes, ..node } };

@@ -28,9 +28,11 @@ impl Tree {
 
     fn create_entry(&mut self, join: &Join, work: &mut Work<'_>) -> Result<Reply, Refusal> {
         let Join { first, second, if_empty, is_single } = join;
+        let is_single = *is_single && self.level() >= SINGLE_NODE_LEVEL;
+        let acl = if is_single { join.acl() } else { &first.acl };
         let (missing, mut parent) = self.missing_ancestors(&first.path);
         for ancestor in missing.into_iter().rev() {
-            let node = NewNode { path: ancestor, data: Some(&[]), mode: CreateMode::Parent, acl: &first.acl };
+            let node = NewNode { path: ancestor, data: Some(&[]), mode: CreateMode::Parent, acl };
             // The client then creates the ancestors itself, and gets an error that names the right one.
             if self.access.would_refuse(&work.author.identities, to_create(node)) {
                 return Err(Refusal::NoNode);
@@ -38,9 +40,9 @@ impl Tree {
             let (id, _) = self.create_in(parent, node, Numbering::Appended, work).map_err(|_| Refusal::NoNode)?;
             parent = Some(id);
         }
-        let is_single = *is_single && self.level() >= SINGLE_NODE_LEVEL;
+        let node = NewNode { acl, ..first.node() };
         let numbering = if is_single { Numbering::ForAllClients } else { Numbering::Appended };
-        let created = self.create_in(parent, first.node(), numbering, work)?;
+        let created = self.create_in(parent, node, numbering, work)?;
         let reply = self.reply_for(created);
         if *if_empty && parent.is_some_and(|id| self.nodes.get(id).child_count() > 1) {
             return Err(Refusal::NotEmpty);
@@ -48,7 +50,7 @@ impl Tree {
         if !second.is_empty() {
             let directory = &first.path[..first.path.len() - name_of(&first.path).len()];
             let path = [directory, second].concat();
-            self.create_in(parent, NewNode { path: &path, ..first.node() }, Numbering::Appended, work)?;
+            self.create_in(parent, NewNode { path: &path, ..node }, Numbering::Appended, work)?;
         }
         Ok(reply)
     }

@@ -13,7 +13,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use quorate_tree::{
-    Acl, Author, Create, CreateMode, GrowthKind, Join, MemoryUse, MultiOp, NODE_BYTES, Op, SessionId, Tree, not_a_write,
+    Acl, Author, Create, CreateMode, GrowthKind, MemoryUse, MultiOp, NODE_BYTES, Op, SessionId, Tree, not_a_write,
 };
 
 use crate::{config::MemoryBudget, injection::is_injected, replica::Declined};
@@ -108,7 +108,8 @@ pub(super) fn placeholder(path: &str) -> Op {
 pub(super) fn earlier_rejection(tree: &Tree, author: &Author, op: &Op, budget: MemoryBudget) -> Option<Declined> {
     let is_invalid = |acl: &[Acl]| !tree.accepts_acl(acl, &author.identities);
     let has_invalid_acl = match op {
-        Op::Create(create) | Op::Join(Join { first: create, .. }) => is_invalid(&create.acl),
+        Op::Create(create) => is_invalid(&create.acl),
+        Op::Join(join) => is_invalid(join.acl()),
         Op::SetAcl(set) => is_invalid(&set.acl),
         Op::Multi(ops) => ops.iter().any(|op| matches!(op, MultiOp::Create(create) if is_invalid(&create.acl))),
         Op::Conditional(conditional) => return earlier_rejection(tree, author, conditional.write(), budget),

@@ -1,8 +1,8 @@
 //! Tests of the commands that join and leave a wait queue.
 
 use quorate_tree::{
-    AccessMode, AccessRules, Author, Create, CreateMode, Grant, GrowthKind, JOIN_ANCESTORS_MAX, Join, Op, Permissions,
-    QUEUE_LEVEL, Refusal, Reply, SINGLE_NODE_LEVEL, Zxid,
+    AccessMode, AccessRules, Acl, Author, Create, CreateMode, Grant, GrowthKind, Identity, JOIN_ANCESTORS_MAX, Join,
+    Op, Permissions, QUEUE_LEVEL, Refusal, Reply, SINGLE_NODE_LEVEL, Zxid,
 };
 
 use crate::driver::{Driver, create, delete, entry, identity, named, set, set_acl};
@@ -237,6 +237,39 @@ fn single_node_and_its_parent_are_ordinary_below_their_feature_level() {
 
     assert_eq!(path, "/q/m__WRIT__0000000000");
     assert!(driver.exists("/q"));
+}
+
+#[test]
+fn open_acl_of_a_single_node_is_omitted_only_from_its_feature_level() {
+    let open = vec![Acl::open()];
+    let read_only = vec![entry(Permissions::READ.or(Permissions::CREATE), "world", "anyone")];
+    for (level, acl, is_omitted) in [
+        (SINGLE_NODE_LEVEL, &open, true),
+        (SINGLE_NODE_LEVEL, &read_only, false),
+        (SINGLE_NODE_LEVEL - 1, &open, false),
+    ] {
+        let (mut driver, author) = start_at(level);
+        let first = Create { acl: acl.clone(), ..create("/q/m__WRIT__", CreateMode::EphemeralSequential) };
+        let mut join = Join { first, second: String::new(), if_empty: false, is_single: true };
+
+        join.omit_open_acl(level);
+
+        assert_eq!(join.first.acl.is_empty(), is_omitted);
+        let Reply::Created { path, .. } = driver.accepted(&author, Op::Join(join)) else { panic!("expected a node") };
+        for path in [path.as_str(), "/q"] {
+            assert_eq!(driver.tree.acl(path, &[Identity::superuser()]).unwrap().0, *acl, "{path} at level {level}");
+        }
+    }
+}
+
+/// Members of 0.9.0 reject it too.
+#[test]
+fn single_node_needs_an_acl_below_its_feature_level() {
+    let (mut driver, author) = start_at(SINGLE_NODE_LEVEL - 1);
+    let first = Create { acl: Vec::new(), ..create("/m__WRIT__", CreateMode::EphemeralSequential) };
+    let join = Join { first, second: String::new(), if_empty: false, is_single: true };
+
+    driver.refused(&author, Op::Join(join), Refusal::InvalidAcl);
 }
 
 #[test]
