@@ -27,6 +27,7 @@ mod permits;
 mod scope;
 mod several;
 mod stall;
+mod state;
 mod token;
 mod wait;
 
@@ -38,7 +39,7 @@ use entry::Entry;
 pub use fenced::FencedClient;
 pub use found::Found;
 use futures_util::{StreamExt, TryStreamExt, stream};
-pub use hold::{Hold, HoldState};
+pub use hold::Hold;
 pub(crate) use hold::{OwnedHold, any_lost};
 pub use holder::HolderInfo;
 pub use name::Tag;
@@ -53,6 +54,7 @@ use quorate::{
     internal::{Turn, TurnMode, TurnQuery},
 };
 pub(crate) use several::acquire_all;
+pub use state::HoldState;
 pub use token::FencingToken;
 pub(crate) use wait::acquire;
 
