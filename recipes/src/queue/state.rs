@@ -1,8 +1,8 @@
 //! The state of a hold, and the notification of its changes.
 
-use std::time::Duration;
+use std::{mem::replace, sync::OnceLock, time::Duration};
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use quorate::{
     LostReason,
     clock::{BootInstant, Clock},
@@ -41,66 +41,50 @@ impl HoldState {
 }
 
 /// A state that stays unchanged once it is over.
+///
+/// Its lock is never held while waking a task or using the channel, both of which can wait for the application.
 #[derive(Debug)]
 pub(super) struct SharedState {
-    storage: Mutex<Storage>,
+    current: RwLock<HoldState>,
+    /// Few holds are watched, and a channel is a measurable part of the cost of a lock.
+    channel: OnceLock<watch::Sender<HoldState>>,
     ended: Notify,
-}
-
-/// Few holds are watched, and a channel is a measurable part of the cost of a lock.
-#[derive(Debug)]
-enum Storage {
-    Unwatched(HoldState),
-    Watched(watch::Sender<HoldState>),
 }
 
 impl SharedState {
     pub(super) fn new() -> Self {
-        Self { storage: Mutex::new(Storage::Unwatched(HoldState::Held)), ended: Notify::new() }
+        Self { current: RwLock::new(HoldState::Held), channel: OnceLock::new(), ended: Notify::new() }
     }
 
     pub(super) fn get(&self) -> HoldState {
-        match &*self.storage.lock() {
-            Storage::Unwatched(state) => *state,
-            Storage::Watched(sender) => *sender.borrow(),
-        }
+        *self.current.read()
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<HoldState> {
-        let mut storage = self.storage.lock();
-        match &*storage {
-            Storage::Unwatched(state) => {
-                let (sender, receiver) = watch::channel(*state);
-                *storage = Storage::Watched(sender);
-                receiver
-            }
-            Storage::Watched(sender) => sender.subscribe(),
+        if let Some(channel) = self.channel.get() {
+            return channel.subscribe();
         }
+        let channel = self.channel.get_or_init(|| watch::Sender::new(self.get()));
+        // A concurrent step may not have seen the channel yet.
+        self.publish(channel);
+        channel.subscribe()
     }
 
     /// Returns whether the state has changed.
     pub(super) fn step(&self, to: HoldState) -> bool {
-        let step = |state: &mut HoldState| {
-            let has_changed = !state.is_over() && *state != to;
-            if has_changed {
-                *state = to;
-            }
-            has_changed
-        };
-        let mut storage = self.storage.lock();
-        let has_changed = match &mut *storage {
-            Storage::Unwatched(state) => step(state),
-            Storage::Watched(sender) => {
-                // Sending waits for the application's borrows and wakes its tasks, so it must not hold the mutex.
-                let sender = sender.clone();
-                drop(storage);
-                sender.send_if_modified(step)
-            }
-        };
-        if has_changed && to.is_over() {
+        let mut current = self.current.write();
+        if current.is_over() || *current == to {
+            return false;
+        }
+        *current = to;
+        drop(current);
+        if let Some(channel) = self.channel.get() {
+            self.publish(channel);
+        }
+        if to.is_over() {
             self.ended.notify_waiters();
         }
-        has_changed
+        true
     }
 
     /// Waits until the state is over. Cancel safe.
@@ -110,5 +94,61 @@ impl SharedState {
         if !self.get().is_over() {
             ended.await;
         }
+    }
+
+    /// Reads the state under the channel's lock, so that the latest of several concurrent steps prevails.
+    fn publish(&self, channel: &watch::Sender<HoldState>) {
+        channel.send_if_modified(|published| {
+            let current = self.get();
+            replace(published, current) != current
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        sync::Arc,
+        task::{Context, Wake, Waker},
+    };
+
+    use super::*;
+
+    #[test]
+    fn channel_starts_with_the_current_state_and_follows_it_until_it_is_over() {
+        let state = SharedState::new();
+        let suspended = HoldState::Suspended { until: Clock::system().now() };
+        assert!(state.step(suspended));
+
+        let mut receiver = state.watch();
+        assert_eq!(*receiver.borrow_and_update(), suspended);
+
+        assert!(state.step(HoldState::Released));
+        assert!(!state.step(HoldState::Held));
+        assert!(receiver.has_changed().unwrap());
+        assert_eq!(*receiver.borrow(), HoldState::Released);
+    }
+
+    #[test]
+    fn waker_can_read_the_state() {
+        struct Reader {
+            state: SharedState,
+            seen: OnceLock<Option<HoldState>>,
+        }
+        impl Wake for Reader {
+            fn wake(self: Arc<Self>) {
+                self.seen.get_or_init(|| self.state.current.try_read().map(|state| *state));
+            }
+        }
+        let reader = Arc::new(Reader { state: SharedState::new(), seen: OnceLock::new() });
+        let waker = Waker::from(reader.clone());
+        let mut over = pin!(reader.state.over());
+        assert!(over.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+        reader.state.step(HoldState::Released);
+
+        assert_eq!(reader.seen.get(), Some(&Some(HoldState::Released)));
+        assert!(over.poll(&mut Context::from_waker(&waker)).is_ready());
     }
 }
