@@ -25,7 +25,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job cannot be changed, so each revision has its own.
-  name: quorate-init-64f25cdd
+  name: quorate-init-d165f3bd
   labels: { app.kubernetes.io/name: quorate-init }
 spec:
   template:
