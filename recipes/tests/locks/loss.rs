@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::StreamExt;
 use quorate::{LostReason, clock::Clock};
 use quorate_recipes::{Error, HoldState, Mutex, lock::WaitEvent};
 use quorate_sidecar::testing::TestEnsemble;
@@ -52,6 +53,19 @@ async fn session_expiry_notifies_the_holder_and_passes_the_lock_on() {
     assert!(matches!(released, Err(Error::Lost { reason: LostReason::SessionExpired, .. })));
     in_time(one.janitor().idle()).await;
     next.verify().await.unwrap();
+}
+
+#[quorate_testkit::test]
+async fn stream_of_states_finishes_after_a_loss_while_the_guard_exists() {
+    let ensemble = patient_ensemble(1).await;
+    let one = client(&ensemble).await;
+    let guard = Mutex::new(&one, PATH).unwrap().lock().await.unwrap();
+    let mut states = guard.states();
+    assert_eq!(in_time(states.next()).await, Some(HoldState::Held));
+
+    one.delete(guard.path()).await.unwrap();
+
+    assert_eq!(in_time(states.collect::<Vec<_>>()).await, [HoldState::Lost(LostReason::NodeDeleted)]);
 }
 
 #[quorate_testkit::test]
