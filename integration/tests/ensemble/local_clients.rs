@@ -114,6 +114,25 @@ fn local_client_is_denied_until_the_rule_in_the_denial_is_applied() {
 }
 
 #[test]
+fn rule_in_the_denial_grants_no_node_under_an_enforced_policy() {
+    on_processes(options(1), async |cluster| {
+        let pki = Pki::new().await?;
+        restart(cluster, &pki, "").await?;
+        let operator = operator(cluster, &pki).await?;
+        operator.set_access("mode = 'on'", None).await?;
+        let message = denial(Client::builder(cluster.endpoints()).connect().await)?;
+        let rule = message.split('`').nth(1).context("the denial has no rule")?;
+
+        operator.set_access(&format!("mode = 'on'\n{rule}"), None).await?;
+
+        let client = Client::builder(cluster.endpoints()).connect().await?;
+        ensure!(matches!(client.get("/config").await, Err(Error::NoAuth { .. })));
+        ensure!(matches!(client.create("/a").await, Err(Error::NoAuth { .. })));
+        close(client).await
+    });
+}
+
+#[test]
 fn removing_the_rule_disconnects_the_clients_that_it_admitted() {
     on_processes(options(1), async |cluster| {
         let pki = Pki::new().await?;

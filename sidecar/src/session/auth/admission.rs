@@ -3,7 +3,7 @@
 //! With TLS, being local is not a credential: every user of the machine and every port forward is local. A plaintext
 //! client therefore needs credentials, or a rule of the access policy that applies to it.
 
-use quorate_tree::Identity;
+use quorate_tree::{AccessMode, Identity};
 use tracing::warn;
 
 use super::{Authenticator, Principal, Transport, Validity};
@@ -12,14 +12,11 @@ use crate::{
     config::{ClientAuth, Settings},
 };
 
-/// The rule that admits local programs, as one line of the access policy.
-const LOCAL_RULE: &str = r#"local = { who = ["local"], write = ["/"] }"#;
-
 /// Why a client may not use this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotAdmitted {
-    /// It connected in plaintext without credentials, and no rule applies to it.
-    Anonymous,
+    /// It connected in plaintext without credentials, and no rule applies to it in a policy with this mode.
+    Anonymous(AccessMode),
     /// Its certificate is only for scraping metrics.
     Scraper,
 }
@@ -27,11 +24,18 @@ pub(crate) enum NotAdmitted {
 impl From<NotAdmitted> for Diagnostic {
     fn from(reason: NotAdmitted) -> Self {
         match reason {
-            NotAdmitted::Anonymous => {
+            NotAdmitted::Anonymous(mode) => {
+                let (access, rule) = match mode {
+                    // Following the hint must not override the grants of an enforced policy.
+                    AccessMode::On => ("without access to nodes", r#"local = { who = ["local"] }"#),
+                    AccessMode::Off | AccessMode::Trial => {
+                        ("with access to all nodes", r#"local = { who = ["local"], write = ["/"] }"#)
+                    }
+                };
                 Self::new("authentication required: this server uses TLS, so local clients need credentials too")
                     .with_hint(format!(
-                        "present a token or a client certificate, or admit every user of this machine by adding \
-                         `{LOCAL_RULE}` after the `mode` line with `quorate access edit`"
+                        "present a token or a client certificate, or admit every user of every server's machine, \
+                         {access}, by adding `{rule}` after the `mode` line with `quorate access edit`"
                     ))
             }
             NotAdmitted::Scraper => Self::new("this certificate is only for scraping /metrics")
@@ -58,7 +62,7 @@ impl Authenticator {
         let mut admitted = Principal::default();
         if self.depends_on_policy(transport) && !principal.is_authenticated() {
             if !self.has_rule_for(&principal.identities) {
-                return Err(NotAdmitted::Anonymous);
+                return Err(NotAdmitted::Anonymous(self.replica.read(|tree| tree.access().mode())));
             }
             admitted.validity.push(Validity::Rule(principal.identities.as_slice().into()));
         }
