@@ -3,7 +3,7 @@
 // As a module, the file would need visibility modifiers, which the page does not show.
 include!("patterns.rs");
 
-use std::{env, pin::pin};
+use std::{collections::HashMap, env, pin::pin};
 
 use quorate_recipes::inspect;
 use quorate_starter::{
@@ -244,11 +244,11 @@ async fn two_replicas_publish_each_transfer_once_and_in_order() -> Result<()> {
         transfer(&bank.accounts, &mut db, id, 1, 2, 1).await?;
     }
 
-    for expected in ["1 a", "2 b", "3 c"] {
+    for expected in ["a", "b", "c"] {
         audit.expect(expected).await.send(StatusCode::NO_CONTENT).unwrap();
     }
     eventually("an empty outbox", async || database.events().await.unwrap().is_empty()).await;
-    assert!(audit.0.is_empty());
+    assert!(audit.requests.is_empty());
     Ok(())
 }
 
@@ -260,11 +260,29 @@ async fn event_that_commits_after_a_higher_id_is_published() -> Result<()> {
     let slow = database.begin("INSERT INTO outbox (payload) VALUES ('slow')").await?;
     database.db.batch_execute("INSERT INTO outbox (payload) VALUES ('fast')").await?;
 
-    let response = audit.expect("2 fast").await;
+    let response = audit.expect("fast").await;
     slow.batch_execute("COMMIT").await?;
     response.send(StatusCode::NO_CONTENT).unwrap();
 
-    audit.expect("1 slow").await;
+    audit.expect("slow").await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn event_with_a_reused_id_has_another_key() -> Result<()> {
+    let database = Database::create().await?;
+    let (builder, mut audit) = Audit::stub();
+    let _publisher = database.start_publisher(builder).await?;
+
+    for payload in ["a", "b"] {
+        // A restore of the database also resets the sequence.
+        database.db.batch_execute("TRUNCATE outbox RESTART IDENTITY").await?;
+        database.db.execute("INSERT INTO outbox (payload) VALUES ($1)", &[&payload]).await?;
+        audit.expect(payload).await.send(StatusCode::NO_CONTENT).unwrap();
+        eventually("an empty outbox", async || database.events().await.unwrap().is_empty()).await;
+    }
+
+    assert_ne!(audit.keys["a"], audit.keys["b"]);
     Ok(())
 }
 
@@ -276,10 +294,10 @@ async fn unacknowledged_event_is_sent_again_before_the_next() -> Result<()> {
     let (builder, mut audit) = Audit::stub();
     let _publisher = database.start_publisher(builder).await?;
 
-    audit.expect("1 a").await.send(StatusCode::INTERNAL_SERVER_ERROR).unwrap();
-    audit.expect("1 a").await.send(StatusCode::OK).unwrap();
-    audit.expect("1 a").await.send(StatusCode::NO_CONTENT).unwrap();
-    audit.expect("2 b").await;
+    audit.expect("a").await.send(StatusCode::INTERNAL_SERVER_ERROR).unwrap();
+    audit.expect("a").await.send(StatusCode::OK).unwrap();
+    audit.expect("a").await.send(StatusCode::NO_CONTENT).unwrap();
+    audit.expect("b").await;
     Ok(())
 }
 
@@ -290,12 +308,12 @@ async fn next_leader_repeats_the_event_of_a_crashed_one() -> Result<()> {
     let first = database.start_publisher(builder).await?;
     let _second = database.start_publisher(first.replica()).await?;
     database.db.batch_execute("INSERT INTO outbox (payload) VALUES ('a'), ('b')").await?;
-    let _lost_response = audit.expect("1 a").await;
+    let _lost_response = audit.expect("a").await;
 
     drop(first);
 
-    audit.expect("1 a").await.send(StatusCode::NO_CONTENT).unwrap();
-    audit.expect("2 b").await;
+    audit.expect("a").await.send(StatusCode::NO_CONTENT).unwrap();
+    audit.expect("b").await;
     Ok(())
 }
 
@@ -315,11 +333,11 @@ async fn paused_former_leader_deletes_no_undelivered_event() -> Result<()> {
     let mut paused = pin!(publish_next(&db, &http));
     tokio::select! {
         result = &mut paused => panic!("returned before the response: {result:?}"),
-        response = audit.expect("1 a") => response.send(StatusCode::NO_CONTENT).unwrap(),
+        response = audit.expect("a") => response.send(StatusCode::NO_CONTENT).unwrap(),
     }
     let _leader = database.start_publisher(former.replica()).await?;
-    audit.expect("1 a").await.send(StatusCode::NO_CONTENT).unwrap();
-    let _pending_response = audit.expect("2 b").await;
+    audit.expect("a").await.send(StatusCode::NO_CONTENT).unwrap();
+    let _pending_response = audit.expect("b").await;
 
     paused.await?;
 
@@ -451,26 +469,32 @@ impl Bank {
     }
 }
 
-/// The receiver of the events. It passes each request to the test, as "ID PAYLOAD", and waits for the status.
-struct Audit(mpsc::Receiver<(String, oneshot::Sender<StatusCode>)>);
+/// The receiver of the events. It passes each request to the test, and waits for the status.
+struct Audit {
+    requests: mpsc::Receiver<(String, String, oneshot::Sender<StatusCode>)>,
+    /// The idempotency key of each payload so far.
+    keys: HashMap<String, String>,
+}
 
 impl Audit {
     fn stub() -> (TestServiceBuilder, Self) {
         let (sender, requests) = mpsc::channel(16);
         let receive = move |headers: HeaderMap, payload: String| async move {
             let (respond, status) = oneshot::channel();
-            let id = headers["idempotency-key"].to_str().unwrap();
+            let key = headers["idempotency-key"].to_str().unwrap().to_owned();
             // Both fail only when the test is over.
-            drop(sender.send((format!("{id} {payload}"), respond)).await);
+            drop(sender.send((key, payload, respond)).await);
             status.await.unwrap_or(StatusCode::SERVICE_UNAVAILABLE)
         };
         let builder = TestService::builder().set("spring.application.name", "bank");
-        (builder.stub("audit", Router::new().route("/events", post(receive))), Self(requests))
+        (builder.stub("audit", Router::new().route("/events", post(receive))), Self { requests, keys: HashMap::new() })
     }
 
+    /// Also checks that a repeated event has the same key.
     async fn expect(&mut self, expected: &str) -> oneshot::Sender<StatusCode> {
-        let (event, respond) = soon(expected, self.0.recv()).await.unwrap();
-        assert_eq!(event, expected);
+        let (key, payload, respond) = soon(expected, self.requests.recv()).await.unwrap();
+        assert_eq!(payload, expected);
+        assert_eq!(self.keys.entry(payload).or_insert_with(|| key.clone()), &key);
         respond
     }
 }

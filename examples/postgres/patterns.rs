@@ -76,12 +76,12 @@ async fn publish((config, http): (Config, HttpClient), leadership: Leadership) -
 }
 
 async fn publish_next(db: &Client, http: &HttpClient) -> Result<()> {
-    let Some(event) = db.query_opt("SELECT id, payload FROM outbox ORDER BY id LIMIT 1", &[]).await? else {
+    let Some(event) = db.query_opt("SELECT id, key, payload FROM outbox ORDER BY id LIMIT 1", &[]).await? else {
         sleep(Duration::from_millis(200)).await;
         return Ok(());
     };
     let id: i64 = event.get("id");
-    let request = http.post("http://audit/events").header("idempotency-key", id);
+    let request = http.post("http://audit/events").header("idempotency-key", event.get::<_, &str>("key"));
     let status = request.body(event.get::<_, String>("payload")).send().await?.status();
     // The receiver responds with 204. A 200 could come from a redirect to a login page.
     if status != 204 {

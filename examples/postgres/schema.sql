@@ -14,4 +14,8 @@ CREATE TABLE accounts (
 );
 CREATE TABLE transfers (id text PRIMARY KEY);
 
-CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, payload text NOT NULL);
+CREATE TABLE outbox (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    payload text NOT NULL,
+    key text NOT NULL DEFAULT gen_random_uuid()
+);
