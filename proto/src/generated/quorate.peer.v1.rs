@@ -136,7 +136,7 @@ pub struct Join {
     pub second: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub if_empty: bool,
-    /// From feature level 10.
+    /// From feature level 10. If set, an empty ACL in the enclosing message means the open ACL.
     #[prost(bool, tag = "3")]
     pub single: bool,
 }
