@@ -33,6 +33,9 @@ impl Admin {
     /// ensemble. Call it only for a first installation: after the loss of all disks, it would start an ensemble without
     /// your settings and your access policy.
     ///
+    /// The last attempt can outlast `wait`, because each endpoint gets the whole [timeout](Admin::timeout) to create the
+    /// ensemble.
+    ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
     /// let admin = quorate::Admin::new("http://127.0.0.1:7101")?;
@@ -86,7 +89,10 @@ impl Admin {
             return Ok(Progress::Preempted);
         }
         let request = v1::InitializeRequest { ensemble_id: id };
-        let reply = self.call("initialize", |mut admin| async move { admin.initialize(request).await }).await?;
+        // The member first waits for all others, so a share of the timeout is not enough on a slow network.
+        let endpoints = self.endpoints.shuffled().len().try_into().unwrap_or(u32::MAX);
+        let patient = self.clone().timeout(self.timeout.saturating_mul(endpoints));
+        let reply = patient.call("initialize", |mut admin| async move { admin.initialize(request).await }).await?;
         Ok(if reply.created { Progress::Forming } else { Progress::Preempted })
     }
 }

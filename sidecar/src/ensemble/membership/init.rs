@@ -120,7 +120,7 @@ impl Initializer {
 
     /// Returns the handshakes of the servers at a `--join` address. There may be none, because they are added only later.
     async fn ask_seed(&self, address: &String) -> Result<Vec<Greeting>, InitError> {
-        let responses = ask_at([address], &self.identity, &self.sockets, self.timing.lease()).await;
+        let responses = ask_at([address], &self.identity, &self.sockets, self.timing.give_up()).await;
         if let Some(Err(reason)) = responses.first()
             && responses.iter().all(Result::is_err)
             && is_listening(address).await

@@ -115,6 +115,33 @@ async fn join_address_prevents_a_new_ensemble_only_while_a_server_listens_there(
     cluster.stop().await;
 }
 
+/// A new connection with TLS takes several round trips, each of which may take almost as long as the leader's lease.
+#[quorate_testkit::test(worker_threads = 2)]
+async fn slow_server_at_a_join_address_does_not_prevent_a_new_ensemble() {
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut cluster = Cluster { join: vec![proxy.local_addr().unwrap().to_string()], ..Cluster::new(1) };
+    cluster.start(1).await;
+    let member = cluster.peers.values().next().unwrap().clone();
+    let delay = cluster.member(1).ensemble.parts.timing.lease() * 3;
+    let forwarding = tokio::spawn(async move {
+        loop {
+            let (mut caller, _) = proxy.accept().await.unwrap();
+            let member = member.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                let mut server = tokio::net::TcpStream::connect(member).await?;
+                tokio::io::copy_bidirectional(&mut caller, &mut server).await
+            });
+        }
+    });
+
+    let result = cluster.member(1).ensemble.initialize(7).await;
+
+    assert!(matches!(result, Ok(true)), "{result:?}");
+    forwarding.abort();
+    cluster.stop().await;
+}
+
 /// The first member of a grown ensemble still lists only itself.
 #[quorate_testkit::test(worker_threads = 2)]
 async fn members_outside_the_list_prevent_a_new_ensemble() {
