@@ -117,10 +117,10 @@ def java_holder() -> str:
 
 
 @functools.cache
-def python_programs() -> str:
-    """Runs /holder.py or /probe.py."""
+def python_programs(source: Path = ROOT) -> str:
+    """Runs /holder.py or /probe.py, with the library in `source`."""
     programs = sorted(PROGRAMS.glob("*.py"))
-    library = ROOT / "sdk/python/src/quorate"
+    library = source / "sdk/python/src/quorate"
     standard = Path(sysconfig.get_path("stdlib"))
 
     def fill(root: Path) -> None:
@@ -136,7 +136,8 @@ def python_programs() -> str:
     # An interpreter that brings its own libraries, such as OpenSSL, looks for them relative to its original location.
     environment = ["PYTHONHOME=/python", f"LD_LIBRARY_PATH={sys.base_prefix}/lib"]
     config = {"User": str(USER), "Env": environment, "Entrypoint": ["/python/python"]}
-    return build("registry.example.com/python-programs:test", programs + sorted(library.glob("*.py")), fill, config)
+    tag = "test" if source == ROOT else PREVIOUS
+    return build(f"registry.example.com/python-programs:{tag}", programs + sorted(library.glob("*.py")), fill, config)
 
 
 def copy_into(root: Path, file: Path) -> None:

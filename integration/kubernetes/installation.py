@@ -51,6 +51,7 @@ class Installation:
 
     def check_out(self, source: Path) -> None:
         """Gives the operator a version of deploy/ and of the manual. The CPU requests are lower, to fit on one machine."""
+        self.source = source
         self.manual = Manual(source)
         self.deploy_readme = Manual(source, "../../deploy/README.md")
         self.deploy = self.home / "deploy"

@@ -5,6 +5,7 @@ import itertools
 import re
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import yaml
 
@@ -15,6 +16,8 @@ from .records import Record
 from .tools import BUSY_LOOPS, SLOWDOWN, Document, eventually, say
 
 SHARED_LOCK = "/locks/shared"
+# The end of the name of Curator's node, and of ours.
+CONTENDER = re.compile(r"(?:-lock-|__lock__)\d{10}")
 HOLDERS = ["holder-rust", "holder-java", "holder-http"]
 SERVICES = ["stock", "shop"]
 # Each starts after the services that it calls.
@@ -90,7 +93,7 @@ class Load:
         java = with_variables(CERTIFICATE, self.java_settings | {"JAVA_TOOL_OPTIONS": JAVA_OPTIONS})
         spec = java if app == "holder-java" else copy.deepcopy(self.connection)
         container = spec["containers"][0]
-        container |= program(app, lock) | {
+        container |= program(app, lock, self.site.source) | {
             "name": app,
             "resources": {"requests": {"cpu": "50m"}},
             "securityContext": RESTRICTED_CONTAINER,
@@ -142,7 +145,7 @@ class Load:
         """Starts a pod that waits for the own lock of another, and returns its name."""
         name, lock = f"heir-of-{holder}", f"/locks/{holder}"
         self.shop.start_pod(name, self.pod(app, lock) | {"nodeName": node})
-        eventually(f"{name} is waiting", lambda: self.site.operator(f"quorate ls {lock}").count("__lock__") == 2)
+        eventually(f"{name} is waiting", lambda: len(CONTENDER.findall(self.site.operator(f"quorate ls {lock}"))) == 2)
         return name
 
     def handover_time(self, holder: str) -> float:
@@ -231,12 +234,12 @@ def labels(app: str) -> dict[str, str]:
     return {"app.kubernetes.io/name": app}
 
 
-def program(app: str, lock: str) -> Document:
+def program(app: str, lock: str, source: Path) -> Document:
     match app:
         case "holder-java":
             return {"image": images.java_holder(), "args": [lock, SHARED_LOCK]}
         case "holder-http":
-            return {"image": images.python_programs(), "args": ["/holder.py", lock, SHARED_LOCK]}
+            return {"image": images.python_programs(source), "args": ["/holder.py", lock, SHARED_LOCK]}
         case "holder-rust":
             return {"image": images.rust_programs(), "command": ["/kubernetes_holder", lock, SHARED_LOCK]}
         case "customer":

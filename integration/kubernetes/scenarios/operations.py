@@ -142,7 +142,7 @@ def upgrade(site: Installation) -> None:
     images.previous_server()
     site.check_out(images.previous_source())
     site.binary = images.previous_binary()
-    # The applications are built with the current SDK.
+    # The Rust programs have the current SDK. The Python library must not be newer than its sidecar.
     load = start_load(site, {"image": {"tag": PREVIOUS}})
     authority = site.members.secret("quorate-authority")
     assert load.http_ttls() == {40}
@@ -151,6 +151,9 @@ def upgrade(site: Installation) -> None:
     site.provide_command(images.binary("quorate"))
     upgrade_to(load, images.VERSION)
     site.members.get("configmap", "quorate-initialized")
+    with harmless(load, "the upgrade of the Python library"), replacing(site, "holder-http"):
+        load.deploy(["holder-http"])
+        wait_for_application(site)
     assert finish_upgrade(load) == (9, 10)
 
     upgrade_to(load, next_tag)
