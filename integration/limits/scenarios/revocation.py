@@ -57,7 +57,7 @@ class Tenant:
         ]
 
     def held_locks(self) -> int:
-        return sum("__lock__" in self._member.run("ls", lock) for lock in self._locks)
+        return sum(bool(self._member.run("ls", lock).strip()) for lock in self._locks)
 
     def _repeat_until_disconnected(self, request: Callable[[], object]) -> None:
         with contextlib.suppress(OSError):
