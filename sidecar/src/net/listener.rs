@@ -3,7 +3,12 @@
 //! A connection beyond a limit is counted and closed, or briefly kept as an overflow connection. [`super::slots`]
 //! describes which connections are evicted to admit new ones.
 
-use std::{io, net::SocketAddr, pin::Pin, sync::Arc};
+use std::{
+    io,
+    net::{Shutdown, SocketAddr},
+    pin::Pin,
+    sync::Arc,
+};
 
 use futures_util::{
     StreamExt as _,
@@ -41,7 +46,7 @@ pub(crate) struct Listener {
 #[derive(Debug)]
 struct AcceptQueue {
     name: &'static str,
-    socket: TcpListener,
+    socket: ListeningSocket,
     address: SocketAddr,
     slots: ConnectionSlots,
     per_address: PerAddress,
@@ -50,6 +55,18 @@ struct AcceptQueue {
     backoff: Backoff,
     /// A socket that waits for the slot of a connection that is being evicted.
     waiting: Option<(TcpStream, SocketAddr, Option<AddressSlot>)>,
+}
+
+/// A listening socket that frees its port when it is dropped.
+#[derive(Debug)]
+struct ListeningSocket(TcpListener);
+
+impl Drop for ListeningSocket {
+    fn drop(&mut self) {
+        // Closing would not free the port while a child process between fork and exec shares the descriptor. Some systems
+        // cannot shut down a listening socket, and free the port only at the child's exec.
+        _ = SockRef::from(&self.0).shutdown(Shutdown::Both);
+    }
 }
 
 /// The connection limits of a listener.
@@ -77,7 +94,7 @@ impl Listener {
         let local = local.map_err(|source| BindError::Listen { door: name, address: address.clone(), source })?;
         let queue = AcceptQueue {
             name,
-            socket,
+            socket: ListeningSocket(socket),
             address: local,
             slots: ConnectionSlots::new(name, bounds.connections_max, metrics.clone()),
             per_address: PerAddress::new(bounds.connections_per_address_max),
@@ -176,7 +193,7 @@ impl AcceptQueue {
     }
 
     async fn next_caller(&mut self) -> Option<(TcpStream, SocketAddr, Option<AddressSlot>)> {
-        let (stream, peer) = match self.socket.accept().await {
+        let (stream, peer) = match self.socket.0.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 after_failed_accept(&mut self.backoff, self.name, &error, &self.metrics).await;

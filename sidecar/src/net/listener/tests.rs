@@ -51,6 +51,19 @@ async fn listener_can_rebind_its_port_immediately() {
     drop(client);
 }
 
+#[cfg(target_os = "linux")]
+#[quorate_testkit::test(real_time = "needs a duplicated descriptor")]
+async fn drop_frees_the_port_despite_a_duplicated_descriptor() {
+    let (first, metrics) = listener(bounds(4, 0)).await;
+    let address = Address::loopback(first.address().port());
+    let _copy = SockRef::from(&first.queue.socket.0).try_clone().unwrap();
+
+    drop(first);
+    let again = Listener::bind("client", &address, bounds(4, 0), metrics.connections.of("client")).await;
+
+    assert!(again.is_ok(), "{again:?}");
+}
+
 #[quorate_testkit::test(real_time = "needs IPv6")]
 #[ignore = "second tier: needs IPv6"]
 async fn dual_stack_listener_reports_ipv4_peers_as_ipv4() {
