@@ -8,10 +8,11 @@ use std::{
 use quorate_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use super::Admin;
+use super::{Admin, EndpointTimeout};
 use crate::{
     error::{Error, Result},
     runtime::within_shared,
+    transport::grpc::Connection,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -89,10 +90,9 @@ impl Admin {
             return Ok(Progress::Preempted);
         }
         let request = v1::InitializeRequest { ensemble_id: id };
+        let send = |connection: Connection| async move { connection.admin().initialize(request).await };
         // The member first waits for all others, so a share of the timeout is not enough on a slow network.
-        let endpoints = self.endpoints.shuffled().len().try_into().unwrap_or(u32::MAX);
-        let patient = self.clone().timeout(self.timeout.saturating_mul(endpoints));
-        let reply = patient.call("initialize", |mut admin| async move { admin.initialize(request).await }).await?;
+        let reply = self.call_on("initialize", EndpointTimeout::Whole, send).await?;
         Ok(if reply.created { Progress::Forming } else { Progress::Preempted })
     }
 }

@@ -307,19 +307,19 @@ impl Admin {
         F: Fn(grpc::AdminClient) -> Fut + Sync,
         Fut: Future<Output = Result<grpc::Response<T>, grpc::Status>> + Send,
     {
-        self.call_on(op, move |connection: grpc::Connection| send(connection.admin()))
+        self.call_on(op, EndpointTimeout::Share, move |connection: grpc::Connection| send(connection.admin()))
     }
 
     /// Tries each endpoint in turn, until one succeeds or returns an error that every member would return. `op`
     /// names the request in errors.
-    async fn call_on<T, F, Fut>(&self, op: &'static str, send: F) -> Result<T>
+    async fn call_on<T, F, Fut>(&self, op: &'static str, timeout: EndpointTimeout, send: F) -> Result<T>
     where
         T: Send + 'static,
         F: Fn(grpc::Connection) -> Fut + Sync,
         Fut: Future<Output = Result<grpc::Response<T>, grpc::Status>> + Send,
     {
         let send = |connection| send(connection).map_ok(|response| Box::new(response.into_inner()) as AnyReply).boxed();
-        let reply = self.try_endpoints(op, &send).await?;
+        let reply = self.try_endpoints(op, timeout, &send).await?;
         Ok(*reply.downcast().expect("`send` returns a `T`"))
     }
 
@@ -327,13 +327,17 @@ impl Admin {
     async fn try_endpoints<'a>(
         &self,
         op: &'static str,
+        timeout: EndpointTimeout,
         send: &(dyn Fn(grpc::Connection) -> BoxFuture<'a, Result<AnyReply, grpc::Status>> + Sync),
     ) -> Result<AnyReply> {
         let mut last_error = Error::Closed;
         let unreachable = |message| Error::Unreachable { message };
         let tls = self.endpoints.tls_connector(&self.tls)?;
         let seeds = self.endpoints.shuffled();
-        let within = self.timeout / seeds.len().try_into().unwrap_or(u32::MAX).max(1);
+        let within = match timeout {
+            EndpointTimeout::Share => self.timeout / seeds.len().try_into().unwrap_or(u32::MAX).max(1),
+            EndpointTimeout::Whole => self.timeout,
+        };
         for seed in seeds {
             let pending = async {
                 let connection = grpc::admin(&seed, tls.as_ref(), &self.authorization, within).await?;
@@ -366,6 +370,13 @@ impl Admin {
         }
         Err(last_error)
     }
+}
+
+/// How much of the [timeout](Admin::timeout) each endpoint gets.
+#[derive(Clone, Copy, Debug)]
+enum EndpointTimeout {
+    Share,
+    Whole,
 }
 
 /// The reply to any request.

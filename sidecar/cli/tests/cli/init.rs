@@ -150,6 +150,20 @@ fn members_with_different_lists_are_not_initialized() {
     said.refused(1, "--ensemble");
 }
 
+/// The member waits 5 s for the `--join` address, which is more than a third of the command's timeout.
+#[cfg(target_os = "linux")]
+#[quorate_testkit::test(real_time = "runs the binary")]
+#[ignore = "second tier: long"]
+async fn each_endpoint_gets_the_whole_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    let absent = quorate_testkit::silent::Silent::dropping("127.0.0.1:0");
+    let [endpoint, down, also_down] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let _member =
+        start(serve_alone(dir.path()).args(["--client-addr", &endpoint, "--join", &absent.address().to_string()]));
+
+    initialize_at(&[endpoint, down, also_down].join(","));
+}
+
 #[test]
 fn marker_keeps_a_repeated_command_from_replacing_a_lost_ensemble() {
     let dir = tempfile::tempdir().unwrap();
