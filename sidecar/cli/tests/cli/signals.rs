@@ -45,12 +45,18 @@ impl Drop for Setup {
 /// Waits until the command has installed a handler for this signal.
 #[cfg(target_os = "linux")]
 fn takes(command: &Process, signal: Signal) {
-    crate::process::eventually_blocking("the signal handler is installed", || {
+    use crate::process::eventually_blocking;
+
+    let field = |name| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", command.pid().as_raw_nonzero())).ok()?;
-        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
-        let caught = u64::from_str_radix(caught.trim(), 16).ok()?;
+        Some(status.lines().find_map(|line| line.strip_prefix(name))?.trim().to_owned())
+    };
+    eventually_blocking("the signal is caught", || {
+        let caught = u64::from_str_radix(&field("SigCgt:")?, 16).ok()?;
         (caught & 1 << (signal.as_raw() - 1) != 0).then_some(())
     });
+    // Tokio's handler discards the signal until its registration, which never sleeps, has finished.
+    eventually_blocking("the command waits", || field("State:").filter(|state| state.starts_with('S')));
 }
 
 #[test]
