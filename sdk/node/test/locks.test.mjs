@@ -265,16 +265,15 @@ test('an invalid request fails only its own lock', async (t) => {
 
 test('a waiter is granted after a pause that outlasts its channel', async (t) => {
   const { lock, finish } = await hold(connect(t, member), 'outlasted');
-  let generation = '';
+  const generations = new Set();
   const client = connect(t, await proxy(t, (_, body) => {
-    if (!generation) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2500);
-    generation = JSON.parse(body).generation;
+    generations.add(JSON.parse(body).generation);
+    if (generations.size === 1) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2500);
     return body;
   }));
   const waiter = client.lock('outlasted', () => 'ran', PATIENT);
   await member.queueHas(lock.path, 2);
-  const first = await until('the wait of a request runs out', () => generation);
-  await until('the sidecar has dropped the channel', () => generation !== first);
+  await until('the sidecar has dropped the channel', () => generations.size > 1);
   await finish();
   assert.equal(await waiter, 'ran');
 });
