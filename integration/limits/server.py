@@ -82,7 +82,6 @@ class Server:
         pid = self._process.child.pid
         self._probe = Probe(self.bed.stalls, self.bed.new_path("stalls"), pid, pid, self.ports["client"])
         self.bed.callback(self._probe.kill)
-        self.bed.callback(self._probe.record, "a server")
 
     def wait_until_ready(self) -> Server:
         eventually("the server is ready", self.is_ready)

@@ -76,6 +76,9 @@ class Probe:
             self._stalls.record_file_calls(step, self._file_calls.take())
 
     def kill(self) -> None:
+        """Call this before the server is killed, because strace can then report a call that the thread has not made."""
+        self.record("a server")
+        self._file_calls = None
         self._process.kill()
 
     def _figures(self) -> list[str]:
